@@ -112,7 +112,7 @@ impl Checker for Status {
         let none = Problems::new();
         for (host, agent) in world.agents() {
             let outdated = agent.conditions().iter().find(|condition| match condition.kind {
-                Kind::GossipPort | Kind::ServerPort => true,
+                Kind::GossipPort | Kind::ServerPort | Kind::HiddenServices => true,
                 Kind::CatalogSync => agent.local().sync_failure().is_none(),
                 _ => false,
             });

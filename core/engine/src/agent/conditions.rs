@@ -17,6 +17,7 @@ impl Agent {
 
     pub(super) fn handle_inspection(&mut self, inspection: &Inspection) {
         self.check_server_ports();
+        self.query_service_count();
 
         let mut conditions = inspection.conditions();
         // A cause that lies elsewhere could make all client agents gossip these conditions at once.
@@ -31,6 +32,9 @@ impl Agent {
             }
             if self.services.registrations.sync_failure().is_some() {
                 conditions.push(Condition::new(Level::Warning, Kind::CatalogSync));
+            }
+            if self.services.registrations.has_hidden_services() {
+                conditions.push(Condition::new(Level::Warning, Kind::HiddenServices));
             }
             if self.diagnosis.gossip_port.is_blocked(self.cx.now) {
                 let detail = self.cx.config.gossip.address.to_string();
@@ -102,18 +106,26 @@ impl Agent {
         let is_cut_off = self.diagnosis.server_ports.is_cut_off() && !self.are_all_servers_cut_off();
         let warning = &mut self.diagnosis.catalog_warning;
         let is_refused = warning.observe_refusal(self.services.registrations.sync_failure().is_some());
-        let has_problem = is_cut_off || is_refused;
-        if !warning.poll(self.cx.now, has_problem, &self.membership.gossip, &self.cx.config.datacenter, &mut self.rng) {
+        let problem = if is_cut_off || is_refused {
+            Some(Kind::CatalogSync)
+        } else {
+            self.services.registrations.has_hidden_services().then_some(Kind::HiddenServices)
+        };
+        if !warning.poll(self.cx.now, problem, &self.membership.gossip, &self.cx.config.datacenter, &mut self.rng) {
             return None;
         }
-        if !has_problem {
+        let Some(kind) = problem else {
             // The warning keeps its cause until it is withdrawn.
-            return self.conditions().iter().find(|condition| condition.kind == Kind::CatalogSync).cloned();
-        }
+            return self
+                .conditions()
+                .iter()
+                .find(|condition| matches!(condition.kind, Kind::CatalogSync | Kind::HiddenServices))
+                .cloned();
+        };
 
         let addresses = self.diagnosis.server_ports.blocked().filter(|_| is_cut_off);
         let detail = addresses.map(ToString::to_string).unwrap_or_default();
-        Some(Condition { level: Level::Warning, kind: Kind::CatalogSync, detail })
+        Some(Condition { level: Level::Warning, kind, detail })
     }
 
     /// Returns whether every live server reports a blocked server port itself.

@@ -9,7 +9,7 @@ use super::context::Origin;
 use super::raft_view::RaftView;
 use crate::api::Kind;
 use crate::id::PeerId;
-use crate::peers::link::{Signal, WriteNote};
+use crate::peers::link::{Sender, Signal, WriteNote};
 use crate::peers::packet::{Audit, Header, Notes};
 use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome, LeaderInfo};
 use crate::peers::wire::Malformed;
@@ -98,6 +98,10 @@ impl Agent {
             Body::LeaderQuery => match signal {
                 Some(Signal::Probe(probe)) => self.calls.probes.push((caller(probe.run_id, probe.up_to), *probe)),
                 Some(Signal::Pull { run_id, call, chunks }) => self.handle_pull(caller(*run_id, *call), chunks),
+                Some(Signal::ServiceQuery { .. }) if remote => {}
+                Some(Signal::ServiceQuery { node, version }) => {
+                    self.send_service_count(Sender { id: from, address }, knows, node, *version);
+                }
                 _ => self.send_status(from, address, knows, None),
             },
             Body::LeaderReply(leader) => self.handle_status(from, knows, leader, signal),
@@ -113,6 +117,7 @@ impl Agent {
     fn handle_status(&mut self, from: PeerId, knows: Protocol, leader: Option<LeaderInfo>, signal: Option<&Signal>) {
         let (staleness, report) = match signal {
             Some(Signal::Status(staleness, report)) => (Some(*staleness), report.as_ref()),
+            Some(Signal::ServiceCount { count, version }) => return self.handle_service_count(*count, *version),
             _ => (None, None),
         };
         self.diagnosis.server_ports.handle_answer(from, leader.is_some());
@@ -197,7 +202,11 @@ impl Agent {
             let is_write = matches!(forward.call.request.kind(), Kind::Write);
             let write = notes.write.filter(|_| is_write).and_then(Tracked::received);
             let is_report = matches!(signal, Some(Signal::CheckReport));
-            self.admit(caller, forward.call, Arrival { asked_in: term, write, is_report });
+            let relayed_for = match signal {
+                Some(Signal::Relayed(sender)) if self.raft.members().is_member(from) => Some(*sender),
+                _ => None,
+            };
+            self.admit(caller, forward.call, Arrival { asked_in: term, write, is_report, relayed_for });
         }
     }
 

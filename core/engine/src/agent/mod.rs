@@ -24,6 +24,7 @@
 //! | `conditions.rs` | the problems that this agent advertises; `diagnosis/` has the monitors that find them |
 //! | `messages.rs` | messages from other agents |
 //! | `handover.rs` | replaces a leader whose gossip does not work |
+//! | `service_counts.rs` | compares the number of this node's services with the catalog's |
 //! | `machines.rs` | polls the state machines and performs their actions |
 //! | `founding.rs` | starts a new cluster's log, empty or from a snapshot |
 //! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
@@ -58,6 +59,7 @@ mod peers;
 mod quota;
 mod raft_view;
 mod replication;
+mod service_counts;
 mod services;
 mod serving;
 mod storage;

@@ -1,10 +1,12 @@
 //! The additions of protocol 11 to the messages of forwarded calls. They travel in the header of a
 //! [packet](super::packet).
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{CallId, Index};
+use crate::id::{CallId, Index, PeerId};
 
 /// The identity of a forwarded write. It stays the same on every hop, and enters the log with the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +58,19 @@ pub(crate) enum Signal {
     ReachQuery,
     /// Answers a [`ReachQuery`](Self::ReachQuery) in the same way.
     Reach(Reach),
+    /// Asks how many services the sender's own node has. It replaces a leader query, from protocol 13.
+    ServiceQuery { node: String, version: u64 },
+    /// Answers a [`ServiceQuery`](Self::ServiceQuery), and echoes its `version`. It replaces a leader reply.
+    ServiceCount { count: u64, version: u64 },
+    /// Names the agent whose registration or new session a follower relays to the leader, from protocol 13.
+    Relayed(Sender),
+}
+
+/// The agent of this datacenter at which a request has originated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sender {
+    pub(crate) id: PeerId,
+    pub(crate) address: SocketAddr,
 }
 
 /// The members that answer a server's gossip pings. A greater reach makes a better leader.

@@ -32,7 +32,14 @@ impl Header {
     /// Returns the oldest protocol version that can represent this header.
     pub(crate) const fn needed(&self) -> Protocol {
         match self.signal {
-            Some(Signal::CheckReport | Signal::ReachQuery | Signal::Reach(_)) => Protocol::V13,
+            Some(
+                Signal::CheckReport
+                | Signal::ReachQuery
+                | Signal::Reach(_)
+                | Signal::ServiceQuery { .. }
+                | Signal::ServiceCount { .. }
+                | Signal::Relayed(_),
+            ) => Protocol::V13,
             _ => Protocol::V11,
         }
     }

@@ -107,6 +107,8 @@ kinds! {
     GossipPort = 'i', "gossip-port", "Gossip port";
     /// A server answers gossip, but not on its server port.
     ServerPort = 'n', "server-port", "Server port";
+    /// The agent's node has services that the agent does not have, and that its token cannot read.
+    HiddenServices = 'j', "hidden-services", "Leftover services";
 }
 
 /// A current problem of one agent. The most important conditions sort first.

@@ -44,6 +44,7 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::Audit | Kind::AuditRotation | Kind::AuditLoss => "An audit log is failing.",
         Kind::Datacenter => "A datacenter is unreachable.",
         Kind::CatalogSync => "Registrations are rejected.",
+        Kind::HiddenServices => "Unchecked services remain in the catalog.",
         Kind::Quota | Kind::QuotaSuspended => "The stored data has reached its quota.",
         Kind::GossipPort => "Gossip between the servers is blocked.",
         Kind::ServerPort => "A server port is blocked.",
@@ -171,10 +172,10 @@ impl Observations {
             nodes.sort();
             let who = match condition.kind {
                 // Further agents do not gossip this condition.
-                Kind::CatalogSync if nodes.len() >= NAMED_AGENTS => {
+                Kind::CatalogSync | Kind::HiddenServices if nodes.len() >= NAMED_AGENTS => {
                     format!("at least {}", list_names(&nodes, NAMED_AGENTS))
                 }
-                Kind::CatalogSync => nodes.join(", "),
+                Kind::CatalogSync | Kind::HiddenServices => nodes.join(", "),
                 _ => first_names(&nodes),
             };
             let text = condition.describe(&who, self.time_of_day);
@@ -267,6 +268,10 @@ impl Condition {
                  firewalls and the TLS settings."
             ),
             Kind::CatalogSync => format!("The servers reject the registrations of {who}. {ASK}"),
+            Kind::HiddenServices => format!(
+                "The catalog lists services on {who} that the agent neither has nor can read, so they may be dead. \
+                 Deregister them from the catalog, or give the agent's token service:read for all services."
+            ),
             Kind::Quota | Kind::QuotaSuspended => self.describe_quota(),
             Kind::SmallServer => {
                 let server =

@@ -4,6 +4,7 @@
 //! format of protocol 11, independently of the engine's private types.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lictor_core::api::audit::Attribution;
@@ -99,6 +100,18 @@ pub(crate) enum Signal {
     CheckReport,
     ReachQuery,
     Reach(Reach),
+    ServiceQuery {
+        node: String,
+        version: u64,
+    },
+    ServiceCount {
+        count: u64,
+        version: u64,
+    },
+    Relayed {
+        id: PeerId,
+        address: SocketAddr,
+    },
 }
 
 /// The members that answer a server's gossip, from protocol 13.

@@ -14,7 +14,6 @@ use lictor_core::time::{Duration, Instant};
 
 use super::quorum::is_linked;
 use super::{CHECK, CHECK_INTERVAL, SERVICE, Sample, WRITES_WITHIN};
-use crate::check::propagation::has_twins;
 use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::kernel::disturbances::{Cause, Channel};
@@ -134,7 +133,8 @@ impl Reporter {
 
         for key in wrong_instances(world, host, agent) {
             let began = earlier.get(&key).copied().unwrap_or(world.now());
-            let (rule, service) = (key.0, key.1.as_str());
+            let rule = key.0;
+            let service = key.1.as_str();
             sample.check_named(host, began.max(self.unobstructed), WARNING)?;
 
             let is_controlled = service == SERVICE && is_controlled(world, host, agent);
@@ -150,7 +150,7 @@ impl Reporter {
             let limit = if self.is_settled && refused < began { promptly } else { RETRIES_WITHIN };
             require!(
                 !sample.is_overdue(began, promptly)
-                    || exempts(rule, !sample.is_overdue(since, limit) || has_twins(agent)),
+                    || exempts(rule, !sample.is_overdue(since, limit) || shares_row(agent, service)),
                 rule,
                 [Host(host), Subject::name(service)],
                 "the service {service} on {} has been {} for {}, but the catalog says the opposite, although the agent \
@@ -163,6 +163,19 @@ impl Reporter {
         }
         Ok(())
     }
+}
+
+/// Returns whether a service, or a check that decides its health, has an ID that differs from another only in case. The
+/// catalog has a single row for both.
+fn shares_row(agent: &Agent, service: &str) -> bool {
+    let local = agent.local();
+    let has_twin = |check: &Check| local.checks().filter(|other| other.id.eq_ignore_ascii_case(&check.id)).count() > 1;
+    local.services().filter(|other| other.id.eq_ignore_ascii_case(service)).count() > 1
+        || local.checks().any(|check| decides_health(check, service) && has_twin(check))
+}
+
+fn decides_health(check: &Check, service: &str) -> bool {
+    check.service_id.is_empty() || check.service_id.eq_ignore_ascii_case(service)
 }
 
 /// Returns whether the check of [`SERVICE`] is registered and runs on time. Those of `checks` can occupy every slot.
@@ -196,8 +209,7 @@ fn wrong_instances(world: &World, host: usize, agent: &Agent) -> Vec<(&'static s
 
     let mut wrong = Vec::new();
     for service in state.services_of(node).filter(|service| service.id != SERVER_SERVICE) {
-        let concerns =
-            |check: &&Check| check.service_id.is_empty() || check.service_id.eq_ignore_ascii_case(&service.id);
+        let concerns = |check: &&Check| decides_health(check, &service.id);
         let is_dead = local.service(&service.id).is_none() || actual.iter().any(concerns);
 
         if service.id == SERVICE && is_controlled(world, host, agent) {

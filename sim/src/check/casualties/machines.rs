@@ -43,11 +43,9 @@ struct Machine {
 struct Orphan {
     host: usize,
     node: String,
-    /// The node ID of the replaced machine.
-    owner: String,
     replaced: Instant,
-    /// The last time at which the catalog had the owner's ID.
-    owner_listed: Instant,
+    /// The last time at which the catalog lacked the successor's ID.
+    successor_unlisted: Instant,
 }
 
 /// A server's knowledge of a member.
@@ -71,7 +69,7 @@ pub(super) struct Machines {
     gossip_disturbed: Instant,
     /// The last time at which the voters' gossip ports allowed a verdict.
     able: Instant,
-    /// The last time at which they did not.
+    /// The last time at which they did not. A dead agent may then keep its node, but only if the status names the port.
     unable: Instant,
 }
 
@@ -93,7 +91,7 @@ impl Machines {
         for session in state.sessions().filter(|session| session.node.eq_ignore_ascii_case(&config.name)) {
             if session.checks.iter().any(|check| check == SERF_CHECK_ID) {
                 let node = config.name.clone();
-                let orphan = Orphan { host, node, owner: owner.clone(), replaced: now, owner_listed: now };
+                let orphan = Orphan { host, node, replaced: now, successor_unlisted: now };
                 self.orphans.insert(session.id, orphan);
                 // The session may end before the next sample.
                 checked(SESSION_ENDS);
@@ -165,9 +163,7 @@ impl Machines {
             let met = self.known.get(&leader).and_then(|known| known.get(node)).map_or(now, |it| it.since);
             let repaired = sample.overwritten_at(node).map_or(Instant::ZERO, |at| at + FULL_PASS);
             let since = machine.last_alive.max(met).max(repaired).max(self.gossip_disturbed);
-            if sample.quorum.voters.len() > 1 {
-                sample.check_named(leader, since.max(self.able), WARNING)?;
-            }
+            sample.check_named(leader, since.max(self.able), WARNING)?;
             require!(
                 !sample.is_overdue(machine.last_alive, limit)
                     || exempts(RULE, !sample.is_overdue(since.max(self.unable), limit)),
@@ -187,21 +183,20 @@ impl Machines {
         let now = sample.world.now();
         let state = sample.world.record.model.latest();
 
-        // A node ID that a client has written proves nothing about the machine.
-        self.orphans.retain(|id, orphan| {
-            let is_overwritten = sample.overwritten_at(&orphan.node).is_some_and(|at| at >= orphan.replaced);
-            state.session(*id).is_some() && !exempts(SESSION_ENDS, is_overwritten)
-        });
-
+        self.orphans.retain(|id, _| state.session(*id).is_some());
         for (id, orphan) in &mut self.orphans {
-            if state.node(&orphan.node).is_some_and(|node| node.id == orphan.owner) {
-                orphan.owner_listed = now;
+            let successor = self.by_name[&orphan.node].id.0.to_string();
+            if state.node(&orphan.node).is_none_or(|node| node.id != successor) {
+                orphan.successor_unlisted = now;
             }
+
             // The leader learns of the successor only while that runs.
             let absent = sample.world.host_disturbed_until(orphan.host, Cause::PROCESS).unwrap_or_default();
-            let since = orphan.replaced.max(absent).max(self.gossip_disturbed).max(self.unable);
+            let since = orphan.replaced.max(absent).max(self.gossip_disturbed);
+            sample.check_named(sample.quorum.leader, since.max(self.able), WARNING)?;
             require!(
-                !sample.is_overdue(since, limit) && !sample.is_overdue(orphan.owner_listed, WRITES_WITHIN),
+                !sample.is_overdue(since.max(self.unable), limit)
+                    && !sample.is_overdue(orphan.successor_unlisted, WRITES_WITHIN),
                 SESSION_ENDS,
                 [Host(orphan.host), Subject::session(*id)],
                 "session {id} depends on the health of a dead machine, whose name {} another machine took {} ago",

@@ -2,6 +2,7 @@
 
 mod agent;
 mod guarded;
+mod hidden;
 mod permissions;
 mod reports;
 mod restarts;

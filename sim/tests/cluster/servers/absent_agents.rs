@@ -86,6 +86,41 @@ fn replacement_ends_only_the_sessions_that_depend_on_the_old_agent() {
 }
 
 #[test]
+fn newcomer_that_reaches_only_followers_ends_the_old_sessions() {
+    for seed in 0..sweep(4, 12) {
+        let (mut cluster, old) = with_holder(seed);
+        let leader = cluster.leader().unwrap();
+        cluster.wipe(9);
+        cluster.start(Config { name: "n9".into(), ..client(8) });
+        cluster.partition(&[8], &[leader]);
+        cluster.join(8, leader % 3 + 1);
+
+        let new = create_session(&mut cluster, 8);
+        assert!(cluster.session_is_gone(old), "seed {seed}");
+        cluster.heal();
+        cluster.run(SECOND * 30);
+        assert!(!cluster.session_is_gone(new), "seed {seed}");
+    }
+}
+
+#[test]
+fn id_from_a_client_ends_the_old_sessions_once_gossip_confirms_it() {
+    for host in [8, 9] {
+        let (mut cluster, old) = with_holder(1);
+        let second = create_session(&mut cluster, 9);
+        write_node_id(&mut cluster, peer_id(8).0.to_string());
+        cluster.run(SECOND * 3);
+        assert!(!cluster.session_is_gone(old));
+
+        cluster.wipe(9);
+        start_namesake(&mut cluster, host);
+        let new = create_session(&mut cluster, host);
+        cluster.run(SECOND * 30);
+        assert_eq!([old, second, new].map(|id| cluster.session_is_gone(id)), [true, true, false], "host {host}");
+    }
+}
+
+#[test]
 fn restore_before_gossip_admits_the_newcomer_keeps_its_session() {
     let (mut cluster, _) = with_holder(1);
     cluster.wipe(9);

@@ -177,3 +177,18 @@ fn stalled_leader_blames_only_a_dead_follower() {
     cluster.kill(cluster.follower());
     assert!((0..5).any(|_| count_unhealthy(&mut cluster) == 1));
 }
+
+#[test]
+fn only_server_fails_a_dead_node_although_it_is_deaf() {
+    let mut cluster = Cluster::new(1);
+    lictor_sim::cluster::initial_servers(1).into_iter().for_each(|config| cluster.start(config));
+    for host in 2..=9 {
+        cluster.start(client(host));
+        cluster.join(host, 1);
+    }
+    cluster.run(SECOND * 5);
+
+    cluster.drop_gossip(1);
+    (2..=9).for_each(|host| cluster.kill(host));
+    assert!(cluster.run_until(SECOND * 60, |cluster| (2..=9).all(|host| is_critical(cluster, host))));
+}

@@ -1,6 +1,6 @@
 //! Tests the WAN pool: one join connects all servers, and a restart needs no further join.
 
-use lictor_core::api::agent::Request;
+use lictor_core::api::agent::{MemberStatus, Request};
 use lictor_core::api::{Error, Response, coordinate};
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_sim::Cluster;
@@ -93,6 +93,29 @@ fn moved_server_rejoins_the_wan_pool_at_its_new_address() {
             members.iter().any(|member| member.name == "n13.dc2" && member.address == there)
         })
     });
+}
+
+#[test]
+fn restarted_server_lists_the_addresses_of_an_unreachable_datacenter() {
+    let failed = |cluster: &mut Cluster| -> Vec<String> {
+        let members = cluster.wan_members(1).into_iter();
+        members.filter(|member| member.status == MemberStatus::Failed).map(|member| member.name).collect()
+    };
+    let mut cluster = joined_datacenters(1, |_| {});
+    cluster.run(SECOND * 20);
+    (1..=3).chain(11..=13).for_each(|n| cluster.power_off(n));
+    (1..=3).for_each(|n| cluster.power_on(n));
+    assert_eq!(failed(&mut cluster).len(), 0);
+
+    cluster.run(SECOND * 12);
+    let saved = [11, 12, 13].map(|n| wan_address(n).to_string());
+    assert_eq!(failed(&mut cluster), saved);
+    cluster.ask(1, Request::ForceLeave { node: saved[2].clone(), prune: true }).unwrap();
+    assert_eq!(failed(&mut cluster), saved[..2]);
+
+    (11..=12).for_each(|n| cluster.power_on(n));
+    cluster.wait_for("the servers are back", SECOND * 30, |cluster| cluster.live_servers(1) == 5);
+    assert_eq!(failed(&mut cluster).len(), 0);
 }
 
 #[test]

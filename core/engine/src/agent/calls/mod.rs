@@ -174,8 +174,18 @@ impl Calls {
 
     /// Opens a call in the stage `Held`.
     pub(super) fn open(&mut self, new: NewCall) -> Ticket {
-        let NewCall { caller, call, refinement, opened, leader_deadline, asked_in, write, is_report, rate_charge } =
-            new;
+        let NewCall {
+            caller,
+            call,
+            refinement,
+            opened,
+            leader_deadline,
+            asked_in,
+            write,
+            is_report,
+            relayed_for,
+            rate_charge,
+        } = new;
         let ticket = self.last.next();
         self.last = ticket;
         self.by_caller.insert(caller, ticket);
@@ -197,6 +207,7 @@ impl Calls {
             rate_charge,
             write,
             is_report,
+            relayed_for: relayed_for.map(Box::new),
             awaits_catalog: false,
             settle_until: None,
             download: None,

@@ -44,30 +44,30 @@ impl CatalogWarning {
         self.has_own_refusal
     }
 
-    /// Returns whether the agent should gossip the warning now.
+    /// Returns whether the agent should gossip the warning now. Only agents with the same problem silence each other.
     pub(in crate::agent) fn poll(
         &mut self,
         now: Instant,
-        has_problem: bool,
+        problem: Option<Kind>,
         gossip: &Gossip,
         datacenter: &str,
         rng: &mut Rng,
     ) -> bool {
-        if !has_problem {
+        let Some(kind) = problem else {
             // Each change of a check clears its refusal until the servers have refused it again.
             if now.since(self.last_seen) >= SETTLING_TIME {
                 self.due = None;
                 self.is_shown = false;
             }
             return self.is_shown;
-        }
+        };
 
         self.last_seen = now;
         let due = *self.due.get_or_insert_with(|| now + draw_delay(gossip.live(), rng));
         if !self.is_shown && due <= now {
             let is_named = |member: &&Member| {
                 member.status() == Status::Alive
-                    && advertises(&member.tags, Kind::CatalogSync)
+                    && advertises(&member.tags, kind)
                     && ServerInfo::of(member, datacenter).is_none()
             };
             self.is_shown = gossip.members().filter(is_named).count() < NAMED_AGENTS;

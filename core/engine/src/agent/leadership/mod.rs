@@ -39,10 +39,11 @@ use reap::Reaper;
 use reconcile::{Correction, Reconcile, ReconcileContext};
 use restoration::Restoration;
 use session_timers::SessionTimers;
-use takeovers::{Decision, Sender, TakeoverContext};
+use takeovers::{Decision, TakeoverContext};
 use token_copies::TokenCopies;
 use token_expiry::TokenExpiry;
 use upgrade::Upgrade;
+use verdicts::PingContext;
 
 use super::context::Context;
 use crate::agent::name_holders::NameHolders;
@@ -57,6 +58,7 @@ use crate::gossip::{Gossip, Member, Name, Status};
 use crate::id::{Index, PeerId, Term};
 use crate::identity;
 use crate::io::{Notice, ServerEvent};
+use crate::peers::link::Sender;
 use crate::peers::pool_view::PoolView;
 use crate::peers::server_info::ServerInfo;
 use crate::protocol::Protocol;
@@ -261,12 +263,16 @@ impl Leadership {
         store: &Store,
     ) -> Vec<Proposal> {
         let Some(tasks) = &mut self.tasks else { return Vec::new() };
-        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip, holders);
+        let pings = PingContext { now: cx.now, config: &cx.config, raft, holders };
+        tasks.reconcile.check_verdicts(pings, gossip);
         let needed = tasks.upgrade.needed(store);
+        let corrections =
+            tasks.reconcile.poll(cx.now, ReconcileContext { config: &cx.config, raft, gossip, holders, store, needed });
+        // Begin to check the verdicts that this pass has found.
+        tasks.reconcile.check_verdicts(pings, gossip);
+
         let mut proposals = Vec::new();
-        for correction in
-            tasks.reconcile.poll(cx.now, ReconcileContext { config: &cx.config, raft, gossip, holders, store, needed })
-        {
+        for correction in corrections {
             match correction {
                 Correction::Command(command) => proposals.push(Proposal::Command(command)),
                 Correction::Change(member, change) => proposals.push(Proposal::Change { member, change }),
@@ -277,8 +283,6 @@ impl Leadership {
                 }
             }
         }
-        // Begin to check the verdicts that this pass has found.
-        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip, holders);
         proposals
     }
 
@@ -287,7 +291,7 @@ impl Leadership {
         let Some(LeaderTasks { reconcile, .. }) = &mut self.tasks else { return };
         match (proposal, result) {
             (_, Ok(position)) => reconcile.note_proposed(position.index),
-            (Proposal::Command(_), Err(_)) => reconcile.note_not_proposed(now),
+            (Proposal::Command(_), Err(_)) => reconcile.recheck_soon(now),
             // The member stays in the `due` set, so the change is retried later.
             (Proposal::Change { .. }, Err(ChangeError::TooSoon | ChangeError::NotLeader)) => {}
             (Proposal::Change { member, .. }, Err(_)) => reconcile.note_refused(member),
@@ -351,7 +355,8 @@ impl Leadership {
     pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
         let (Command::Register(registration), Some(tasks)) = (command.as_unstamped(), &mut self.tasks) else { return };
         if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {
-            tasks.reconcile.note_stale_registration(cx.now);
+            // The pass removes the node of a delayed registration. If the agent has rejoined, gossip reports that first.
+            tasks.reconcile.recheck_soon(cx.now);
         }
     }
 

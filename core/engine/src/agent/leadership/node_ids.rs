@@ -33,13 +33,18 @@ pub(super) fn check(command: &mut Command, gossip: &Gossip, store: &Store) -> Re
     Ok(())
 }
 
+/// Returns whether a live member with another name has the node's ID.
+pub(super) fn has_id_of_other_member(node: &Node, gossip: &Gossip) -> bool {
+    let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
+    gossip.member_with_id(&node.id.to_lowercase()).is_some_and(is_other)
+}
+
 fn check_node(node: &Node, gossip: &Gossip, store: &Store) -> Result<(), Error> {
     let is_stored = store.node(&node.name).is_some_and(|stored| stored.id.eq_ignore_ascii_case(&node.id));
     let id = node.id.to_lowercase();
     // Gossip resolves a conflict between two members that have the same ID.
     let is_own = gossip.member(&node.name).is_some_and(|member| member.tags.get("id") == Some(&id));
-    let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
-    if !is_stored && !is_own && gossip.member_with_id(&id).is_some_and(is_other) {
+    if !is_stored && !is_own && has_id_of_other_member(node, gossip) {
         return Err(Error::BadDefinition(format!("node ID {id} belongs to another live agent: use a unique ID")));
     }
     Ok(())

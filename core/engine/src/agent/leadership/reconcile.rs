@@ -13,8 +13,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::takeovers::{Decision, Sender, TakeoverContext, Takeovers, awaits_rival};
-use super::verdicts::Verdicts;
+use super::node_ids::has_id_of_other_member;
+use super::takeovers::{Decision, TakeoverContext, Takeovers, awaits_rival};
+use super::verdicts::{PingContext, Verdicts};
 use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
@@ -23,6 +24,7 @@ use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
 use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
+use crate::peers::link::Sender;
 use crate::peers::pool_view::UNSEEN_GRACE;
 use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
@@ -166,16 +168,8 @@ impl Reconcile {
         self.proposed = self.proposed.max(index);
     }
 
-    /// Records that a reconciliation change could not be proposed to raft. Brings the next full reconciliation forward,
-    /// so that the change is retried soon.
-    pub(super) fn note_not_proposed(&mut self, now: Instant) {
-        self.next_full = self.next_full.min(now + SOON);
-    }
-
-    /// Handles a catalog registration for a node whose agent has left, by bringing the next full reconciliation
-    /// forward. If the registration was merely delayed, the reconciliation removes the node. If the agent has rejoined
-    /// instead, gossip reports the rejoin first and the node stays.
-    pub(super) fn note_stale_registration(&mut self, now: Instant) {
+    /// Brings the next full pass forward.
+    pub(super) fn recheck_soon(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
 
@@ -189,15 +183,8 @@ impl Reconcile {
     }
 
     /// Pings the members whose failure is not in the catalog yet, and schedules the correction of confirmed failures.
-    pub(super) fn check_verdicts(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        raft: &RaftView<'_>,
-        gossip: &mut Gossip,
-        holders: &NameHolders,
-    ) {
-        let confirmed = self.verdicts.poll(now, config, raft, gossip, holders);
+    pub(super) fn check_verdicts(&mut self, cx: PingContext<'_>, gossip: &mut Gossip) {
+        let confirmed = self.verdicts.poll(cx, gossip);
         self.due.extend(confirmed.iter().map(ToString::to_string));
     }
 
@@ -295,7 +282,7 @@ impl Reconcile {
     fn begin_full_pass(&mut self, now: Instant, cx: ReconcileContext<'_>) {
         self.tried.clear();
         self.refused.clear();
-        self.takeovers.expire(now);
+        self.takeovers.expire(now, cx.store);
         self.due.extend(cx.gossip.listed_members().map(|member| member.name.to_string()));
         let nodes = cx.store.nodes().map(|node| &node.name).filter(|name| serf_check(cx.store, name).is_some());
         // Node names in the catalog are case-insensitive.
@@ -332,7 +319,8 @@ impl Reconcile {
                 return None;
             }
             Status::Alive | Status::Leaving => {
-                return former_server(member, cx).or_else(|| live(member, config, store));
+                let orphan = self.takeovers.end_orphan(member, store);
+                return orphan.or_else(|| former_server(member, cx)).or_else(|| live(member, config, store));
             }
             // The agent was renamed.
             Status::Failed if id.is_some_and(|id| gossip.member_with_id(id).is_some()) => {
@@ -486,8 +474,7 @@ fn has_namesake(name: &str, gossip: &Gossip) -> bool {
 /// - The node's agent runs on a copy of that member's data directory.
 /// - The member has been renamed, and the catalog still has the old name.
 fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
-    let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
-    gossip.member(&node.name).is_none() && gossip.member_with_id(&node.id.to_lowercase()).is_some_and(is_other)
+    gossip.member(&node.name).is_none() && has_id_of_other_member(node, gossip)
 }
 
 fn serf_check<'a>(store: &'a Store, name: &str) -> Option<&'a Arc<Check>> {

@@ -12,7 +12,6 @@
 //! The newcomer may be a misconfigured duplicate, so the leader pings the previous agent before it ends any session.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use super::verdicts::{Presence, Verdicts};
 use crate::agent::name_holders::NameHolders;
@@ -20,6 +19,7 @@ use crate::api::catalog::Node;
 use crate::api::health::{CRITICAL, SERF_CHECK_ID};
 use crate::gossip::{Gossip, Member, Name};
 use crate::id::{Index, PeerId, SessionId};
+use crate::peers::link::Sender;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
@@ -38,13 +38,6 @@ pub(in crate::agent) enum Decision {
     Wait,
 }
 
-/// The agent of this datacenter at which a request has originated.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::agent) struct Sender {
-    pub(in crate::agent) id: PeerId,
-    pub(in crate::agent) ip: IpAddr,
-}
-
 /// The inputs of a decision.
 #[derive(Clone, Copy)]
 pub(in crate::agent) struct TakeoverContext<'a> {
@@ -56,7 +49,19 @@ pub(in crate::agent) struct TakeoverContext<'a> {
 
 /// The nodes that have recently got another agent's ID.
 #[derive(Debug, Default)]
-pub(super) struct Takeovers(BTreeMap<Name, Takeover>);
+pub(super) struct Takeovers {
+    recent: BTreeMap<Name, Takeover>,
+    overwritten: BTreeMap<Name, Overwritten>,
+}
+
+/// The state of a node before a client changed its ID. If that ID is a newcomer's, no later write reveals the takeover.
+#[derive(Debug)]
+struct Overwritten {
+    /// The ID of the agent that had the node.
+    owner: String,
+    /// The sessions that depended on that agent's health.
+    sessions: Vec<SessionId>,
+}
 
 #[derive(Debug)]
 struct Takeover {
@@ -72,33 +77,44 @@ impl Takeovers {
             let Some((id, node)) = member.id().zip(cx.store.node(member.name.as_str())) else { continue };
             let is_older = cx.store.is_from_bootstrap(node.modify_index) || cx.holders.replaced_up_to(node).is_some();
             if node.id != id && !node.id.is_empty() && !is_older {
-                self.0.insert(member.name.clone(), Takeover { from: id.to_owned(), to: node.id.clone(), at: cx.now });
+                self.recent
+                    .insert(member.name.clone(), Takeover { from: id.to_owned(), to: node.id.clone(), at: cx.now });
             }
         }
     }
 
     /// Forgets the takeovers that a restore has undone. The others still keep gossip from bringing back the previous ID.
     pub(super) fn handle_restore(&mut self, store: &Store) {
-        self.0.retain(|name, takeover| store.node(name.as_str()).is_some_and(|node| node.id == takeover.to));
+        self.recent.retain(|name, takeover| store.node(name.as_str()).is_some_and(|node| node.id == takeover.to));
     }
 
-    /// Forgets the takeovers that gossip has had time to learn of.
-    pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, takeover| now.since(takeover.at) < ADMISSION_TIMEOUT);
+    /// Forgets the takeovers that gossip has had time to learn of, and the overwritten nodes whose sessions have ended.
+    pub(super) fn expire(&mut self, now: Instant, store: &Store) {
+        self.overwritten.retain(|_, node| node.sessions.iter().any(|id| store.session(*id).is_some()));
+        self.recent.retain(|_, takeover| now.since(takeover.at) < ADMISSION_TIMEOUT);
     }
 
     /// Returns whether gossip's record may describe an earlier agent than the one that has the node.
     pub(super) fn is_outdated(&self, member: &Member, cx: TakeoverContext<'_>) -> bool {
-        let is_displaced = self.0.get(&member.name).is_some_and(|takeover| member.id() == Some(&takeover.from));
+        let is_displaced = self.recent.get(&member.name).is_some_and(|takeover| member.id() == Some(&takeover.from));
         let last_alive = cx.holders.current(&member.name).filter(|id| member.id() != Some(id));
         let has_node = |id: &str| cx.store.node(member.name.as_str()).is_some_and(|node| node.id == id);
         is_displaced || last_alive.is_some_and(has_node)
     }
 
+    /// Returns the command that ends a session of the agent that the live `member` has replaced, if a client has already
+    /// given the node that member's ID.
+    pub(super) fn end_orphan(&self, member: &Member, store: &Store) -> Option<Command> {
+        let Overwritten { owner, sessions } = self.overwritten.get(&member.name)?;
+        store.node(member.name.as_str()).filter(|node| node.id != *owner && member.id() == Some(&node.id))?;
+        let id = *sessions.iter().find(|id| store.session(**id).is_some())?;
+        Some(Command::DestroySession { id, expired: false })
+    }
+
     /// Returns whether a name has been taken by an agent that gossip has not admitted yet.
     pub(super) fn awaits_admission(&self, name: &str, holders: &NameHolders) -> bool {
         let name = Name::from(name);
-        self.0.get(&name).is_some_and(|takeover| holders.current(&name) == Some(&takeover.from))
+        self.recent.get(&name).is_some_and(|takeover| holders.current(&name) == Some(&takeover.from))
     }
 
     /// Decides whether a command may be proposed. For a registration, the store must include all entries of the log.
@@ -137,14 +153,20 @@ impl Takeovers {
 
         if node.id == listed_id {
             if is_own {
-                self.0.remove(&member.name);
+                self.recent.remove(&member.name);
             }
             let up_to = cx.holders.replaced_up_to(stored)?;
             if awaits_rival(member, verdicts, cx) {
                 return Some(Decision::Wait);
             }
-            self.0.insert(member.name.clone(), takeover(&stored.id));
+            self.recent.insert(member.name.clone(), takeover(&stored.id));
             return Some(Decision::EndSessions(dependent_sessions(cx.store, &node.name, up_to)));
+        }
+
+        // A client's ID ends nothing, unless gossip later confirms it.
+        if !is_own && stored.id == listed_id && member.status().is_live() && !self.is_outdated(member, cx) {
+            let sessions = dependent_sessions(cx.store, &node.name, Index(u64::MAX));
+            self.overwritten.insert(member.name.clone(), Overwritten { owner: stored.id.clone(), sessions });
         }
 
         // A newcomer that already has the node only repairs a client's write.
@@ -156,7 +178,7 @@ impl Takeovers {
         if !sessions.is_empty() && verdicts.challenge(cx.now, &member.name) != Presence::Silent {
             return Some(Decision::Wait);
         }
-        self.0.insert(member.name.clone(), takeover(listed_id));
+        self.recent.insert(member.name.clone(), takeover(listed_id));
         Some(Decision::EndSessions(sessions))
     }
 
@@ -191,12 +213,12 @@ impl Takeovers {
 
         // At the same address, the newcomer itself would answer the pings.
         let is_present =
-            member.address.ip() != sender.ip && verdicts.challenge(cx.now, &member.name) == Presence::Answers;
+            member.address.ip() != sender.address.ip() && verdicts.challenge(cx.now, &member.name) == Presence::Answers;
         (!is_present).then_some(Decision::Wait)
     }
 
     fn is_taken_by(&self, name: &Name, id: &str) -> bool {
-        self.0.get(name).is_some_and(|takeover| takeover.to == id)
+        self.recent.get(name).is_some_and(|takeover| takeover.to == id)
     }
 }
 

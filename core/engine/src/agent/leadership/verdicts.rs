@@ -36,6 +36,15 @@ pub(super) enum Presence {
     Silent,
 }
 
+/// The inputs of a round.
+#[derive(Clone, Copy)]
+pub(super) struct PingContext<'a> {
+    pub(super) now: Instant,
+    pub(super) config: &'a Config,
+    pub(super) raft: &'a RaftView<'a>,
+    pub(super) holders: &'a NameHolders,
+}
+
 /// The verdicts that this leader is checking.
 #[derive(Debug, Default)]
 pub(super) struct Verdicts {
@@ -116,14 +125,8 @@ impl Verdicts {
     }
 
     /// Ends the current round if it is due, and begins the next. Returns the members whose failure is confirmed.
-    pub(super) fn poll(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        raft: &RaftView<'_>,
-        gossip: &mut Gossip,
-        holders: &NameHolders,
-    ) -> Vec<Name> {
+    pub(super) fn poll(&mut self, cx: PingContext<'_>, gossip: &mut Gossip) -> Vec<Name> {
+        let PingContext { now, config, raft, .. } = cx;
         if self.accused.is_empty() {
             self.round_ends = None;
             return Vec::new();
@@ -157,19 +160,13 @@ impl Verdicts {
             self.void_rounds = 0;
         }
 
-        self.begin_round(now, config, raft, gossip, holders);
+        self.begin_round(cx, gossip);
         let confirmed = self.accused.iter().filter(|(_, evidence)| evidence.is_confirmed(now));
         confirmed.map(|(name, _)| name.clone()).collect()
     }
 
-    fn begin_round(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        raft: &RaftView<'_>,
-        gossip: &mut Gossip,
-        holders: &NameHolders,
-    ) {
+    fn begin_round(&mut self, cx: PingContext<'_>, gossip: &mut Gossip) {
+        let PingContext { now, config, raft, holders } = cx;
         let mut has_new_grace = false;
         for (name, evidence) in &mut self.accused {
             has_new_grace |= evidence.last_ping.is_none() && evidence.is_in_grace(now);

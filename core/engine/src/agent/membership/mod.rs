@@ -248,7 +248,7 @@ impl Membership {
         use api::Request::{Agent, Catalog, Coordinate};
 
         let response = match request {
-            Agent(agent::Request::Members { wan: true }) => Response::Members(self.wan_members(&cx.config)),
+            Agent(agent::Request::Members { wan: true }) => Response::Members(self.wan_members(cx.now, &cx.config)),
             Agent(agent::Request::Members { wan: false }) => Response::Members(view::members(cx.now, &self.gossip)),
             Agent(agent::Request::Join { addresses, wan }) => {
                 return Some(self.serve_join(cx, ticket, addresses, *wan));
@@ -282,7 +282,7 @@ impl Membership {
             self.gossip.force_leave_unseen(cx.now, node, prune);
         }
         if let Some(wan) = &mut self.wan {
-            wan.forget(node);
+            is_known |= wan.forget(node);
             is_known |= wan.gossip.force_leave(cx.now, &cx.config.wan_name(node), prune)
                 || wan.gossip.force_leave(cx.now, node, prune);
         }
@@ -317,9 +317,9 @@ impl Membership {
     }
 
     /// Returns the members of the WAN pool. A server without a WAN pool lists only itself.
-    fn wan_members(&self, config: &Config) -> Vec<agent::Member> {
+    fn wan_members(&self, now: Instant, config: &Config) -> Vec<agent::Member> {
         if let Some(wan) = &self.wan {
-            return wan.members();
+            return wan.members(now);
         }
         let us = self.gossip.member(self.gossip.name().as_str()).filter(|_| config.server);
         let name = config.wan_name(&config.name);

@@ -34,7 +34,7 @@ use crate::gossip::{Event as GossipEvent, Gossip, KeyOutcome, Member, Name, Rece
 use crate::id::{PeerId, Ticket};
 use crate::identity::{Cluster, prevailing_log};
 use crate::io::{Output, PoolEvent};
-use crate::peers::server_info::ServerInfo;
+use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::rng::Rng;
 use crate::services::registrations::StateFileChange;
 use crate::time::{Duration, Instant};
@@ -44,6 +44,8 @@ use uuid::Uuid;
 const FILE: &str = "wan";
 /// The interval between checks for servers that are missing from the pool.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The time after a restart at which a datacenter that has not answered counts as unreachable.
+const REJOIN_GRACE: Duration = CHECK_INTERVAL.saturating_mul(2);
 /// How long to wait after a change in the LAN pool before checking for missing servers. The wait lets one check cover a
 /// burst of changes.
 const CHECK_AFTER: Duration = Duration::from_millis(100);
@@ -203,9 +205,9 @@ impl Wan {
     }
 
     /// Removes a server from the addresses that this agent remembers from before its restart. Called when an operator
-    /// forces that server to leave.
-    pub(super) fn forget(&mut self, name: &str) {
-        self.former.retain(|address| address.to_string() != name);
+    /// forces that server to leave. Returns whether `name` was such an address.
+    pub(super) fn forget(&mut self, name: &str) -> bool {
+        self.former.extract_if(.., |address| address.to_string() == name).count() > 0
     }
 
     /// Tries to rejoin the WAN pool through remote servers that were known before the restart. The attempts stop once
@@ -421,7 +423,7 @@ impl Wan {
         let failed = self.pool().filter(|member| member.status() == Status::Failed);
         let mut names: BTreeSet<&str> = failed.filter_map(|member| self.names.datacenter_of(member)).collect();
         if !self.former.is_empty() {
-            names.extend(self.names.unmet_for(cx.now, 2 * CHECK_INTERVAL));
+            names.extend(self.names.unmet_for(cx.now, REJOIN_GRACE));
         }
         names.retain(|name| *name != cx.config.datacenter && self.servers_of(name).is_empty());
         names
@@ -445,7 +447,8 @@ impl Wan {
         by_datacenter.into_iter().map(|(name, places)| Datacenter { name: name.to_owned(), places }).collect()
     }
 
-    pub(super) fn members(&self) -> Vec<agent::Member> {
+    /// Lists the members of the pool, followed by the saved servers that have not returned.
+    pub(super) fn members(&self, now: Instant) -> Vec<agent::Member> {
         let shown = |member| {
             let mut shown = view::member(member);
             if self.names.is_reported(member) {
@@ -453,7 +456,23 @@ impl Wan {
             }
             shown
         };
-        self.pool().map(shown).collect()
+        self.pool().map(shown).chain(self.missing_members(now)).collect()
+    }
+
+    /// Returns the saved servers that have not answered since the restart, while a datacenter is unreachable. Only their
+    /// addresses are saved, which serve as names, as in [`unmet`](Self::unmet).
+    fn missing_members(&self, now: Instant) -> impl Iterator<Item = agent::Member> {
+        let is_overdue = self.names.unmet_for(now, REJOIN_GRACE).next().is_some();
+        let is_missing =
+            move |address: &&SocketAddr| is_overdue && self.gossip.members().all(|member| member.address != **address);
+        self.former.iter().filter(is_missing).map(|address| agent::Member {
+            name: address.to_string(),
+            address: address.ip(),
+            port: address.port(),
+            // Clients expect these tags on every server.
+            tags: [(ROLE.to_owned(), "consul".to_owned()), ("dc".to_owned(), String::new())].into(),
+            status: agent::MemberStatus::Failed,
+        })
     }
 
     /// Starts a WAN join that a client has requested.

@@ -86,6 +86,8 @@ impl Agent {
         let supported = self.cx.reads(to);
         let write = open.write.as_ref().map(Tracked::note);
         let is_report = open.is_report;
+        let relayed_for =
+            super::takeover::sender_to_relay(open.caller, &open.call.request).filter(|_| supported >= Protocol::V13);
 
         let mut call = open.call.clone();
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
@@ -157,6 +159,8 @@ impl Agent {
         }
         if is_report {
             self.cx.amend(position, |header| header.signal = Some(Signal::CheckReport));
+        } else if let Some(sender) = relayed_for.filter(|_| self.raft.leader() == Some(to)) {
+            self.cx.amend(position, |header| header.signal = Some(Signal::Relayed(sender)));
         }
 
         self.calls.links.note_call(to, address, timeout / 2, probe_at);

@@ -2,9 +2,10 @@
 
 use crate::agent::Agent;
 use crate::agent::calls::Caller;
-use crate::agent::leadership::takeovers::{Decision, Sender, TakeoverContext};
-use crate::api::Error;
+use crate::agent::leadership::takeovers::{Decision, TakeoverContext};
+use crate::api::{Error, Request, catalog, session};
 use crate::id::Ticket;
+use crate::peers::link::Sender;
 use crate::state::store::Command;
 
 impl Agent {
@@ -18,10 +19,7 @@ impl Agent {
         let Some(open) = self.calls.current(ticket) else { return false };
         // Give up early enough to answer before a forwarding agent times out.
         let deadline = open.leader_deadline.min(open.opened + self.cx.config.limits.forward_wait * 3 / 4);
-        let sender = match open.caller {
-            Caller::Peer { peer, address, remote: false, .. } => Some(Sender { id: peer, ip: address.ip() }),
-            _ => None,
-        };
+        let sender = open.relayed_for.as_deref().copied().or_else(|| local_sender(open.caller));
         if self.prepare_takeover(command, sender) {
             return true;
         }
@@ -61,5 +59,24 @@ impl Agent {
                 .into_iter()
                 .all(|id| self.propose_command(&Command::DestroySession { id, expired: false }).is_some()),
         }
+    }
+}
+
+/// Returns the sender that a follower must name when it relays a request. Otherwise the leader would take a newcomer's
+/// request for that of the follower's own client.
+pub(super) fn sender_to_relay(caller: Caller, request: &Request) -> Option<Sender> {
+    match request {
+        Request::Catalog(catalog::Request::Register(_)) | Request::Session(session::Request::Create(_)) => {
+            local_sender(caller)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the agent of this datacenter that has forwarded a call.
+const fn local_sender(caller: Caller) -> Option<Sender> {
+    match caller {
+        Caller::Peer { peer, address, remote: false, .. } => Some(Sender { id: peer, address }),
+        _ => None,
     }
 }

@@ -118,6 +118,8 @@ fn signals_of_version_13_keep_their_encoding() {
     for (number, reach) in (0..).zip([Reach::Nobody, Reach::Clients, Reach::Servers]) {
         assert_eq!(encode(&Signal::Reach(reach))[..], [6, number]);
     }
+    assert_eq!(encode(&Signal::ServiceQuery { node: "n".into(), version: 2 })[..], [7, 1, b'n', 2]);
+    assert_eq!(encode(&Signal::ServiceCount { count: 3, version: 2 })[..], [8, 3, 2]);
 }
 
 #[test]

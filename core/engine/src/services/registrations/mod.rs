@@ -28,6 +28,7 @@
 //! | `state_files.rs` | writing the states of TTL checks, with or without a sync |
 //! | `change.rs`, `writer.rs` | the order in which definitions are stored, and retries after a full disk |
 //! | `unreadable.rs` | checks whose files are damaged |
+//! | `hidden.rs` | leftover services that the agent's token cannot read |
 //! | `first_runs.rs`, `local_health.rs` | the first runs after a restart, and the reads that wait for them |
 //! | `startup.rs` | the status of checks between a restart and their first results |
 //! | `imported.rs` | registrations from a Consul agent |
@@ -48,6 +49,7 @@ mod definition;
 mod event;
 mod evidence;
 mod first_runs;
+mod hidden;
 pub(crate) mod imported;
 mod item;
 mod local_health;
@@ -98,6 +100,8 @@ use crate::rng::Rng;
 use crate::services::check_run::CheckRun;
 use crate::time::Instant;
 use first_runs::FirstRuns;
+use hidden::Hidden;
+pub(crate) use hidden::count_services;
 use other_nodes::OtherNodes;
 use registry::Registry;
 use schedule::{Due, Schedule};
@@ -147,6 +151,7 @@ pub struct Registrations {
     registry: Registry,
     schedule: Schedule,
     sync: Sync,
+    hidden: Hidden,
     rng: Rng,
     /// The IDs of the checks whose state files are out of date.
     unsaved_states: BTreeSet<String>,
@@ -180,6 +185,7 @@ impl Registrations {
             registry: Registry::default(),
             schedule: Schedule::default(),
             sync: Sync::new(now),
+            hidden: Hidden::default(),
             rng,
             unsaved_states: BTreeSet::new(),
             state_files: StateFiles::default(),
@@ -189,7 +195,7 @@ impl Registrations {
             are_aliases_stale: true,
             other_nodes: OtherNodes::default(),
             is_sync_paused: config.local.sync_interval.is_zero(),
-            startup: Startup::new(&config.acl, now),
+            startup: Startup::new(&config.acl, files, now),
             outputs: VecDeque::new(),
         };
         local.tokens.update(&config.acl);
@@ -269,7 +275,7 @@ impl Registrations {
 
     /// Schedules a comparison with the catalog, because a snapshot restore has replaced the catalog.
     pub(crate) fn handle_restore(&mut self, now: Instant) {
-        self.sync.handle_restore(now, &mut self.rng);
+        self.sync.compare_soon(now, &mut self.rng);
     }
 
     /// Handles a change of the agent's tokens.

@@ -18,6 +18,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::Registrations;
 use super::definition::{StatusSource, is_state};
 use super::first_runs::Priority;
@@ -26,6 +28,8 @@ use super::sync::Item;
 use crate::api::catalog::{Check, Service};
 use crate::api::health::{CRITICAL, PASSING, SERF_CHECK_ID};
 use crate::config::Acl;
+use crate::disk::file::FileName;
+use crate::disk::state_file::FOLDER;
 use crate::time::{Duration, Instant};
 
 /// The gossip tag of an agent whose checks in the catalog may still have the status from before the agent started.
@@ -45,7 +49,9 @@ pub(super) struct Startup {
     /// Whether a comparison with the catalog has succeeded.
     has_compared: bool,
     /// Whether the servers may filter the agent's reads.
-    has_acl: bool,
+    pub(super) has_acl: bool,
+    /// Whether the agent has started without any state file, so that the catalog's rows may be another machine's.
+    is_first_start: bool,
 }
 
 /// The state of a held check.
@@ -78,10 +84,11 @@ pub(super) struct RunResult {
 }
 
 impl Startup {
-    pub(super) fn new(acl: &Acl, now: Instant) -> Self {
+    pub(super) fn new(acl: &Acl, files: &BTreeMap<FileName, Bytes>, now: Instant) -> Self {
         // The servers can enforce ACLs even if this agent's configuration has only a token.
         let has_acl = acl.is_on() || acl.agent_token.is_some() || acl.token.is_some();
-        Self { started_at: now, has_acl, ..Self::default() }
+        let is_first_start = !files.keys().any(|name| name.starts_with(FOLDER));
+        Self { started_at: now, has_acl, is_first_start, ..Self::default() }
     }
 
     pub(super) fn is_held(&self, id: &str) -> bool {
@@ -250,7 +257,8 @@ impl Registrations {
         match check.source {
             StatusSource::Run(_) => {
                 check.repeats.assume_status(&row.status);
-                if row.status == PASSING {
+                // A replaced machine's success must not keep an untested service in discovery for a whole interval.
+                if row.status == PASSING && !self.startup.is_first_start {
                     self.first_runs.skip(id);
                 }
                 // Failures can turn a passing check into a warning, but must not improve a critical one.

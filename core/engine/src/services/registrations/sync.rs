@@ -164,7 +164,7 @@ pub(super) struct Sync {
     node_refusal: Option<Arc<str>>,
     /// The error message if the servers rejected the last attempt to read this node's catalog entries.
     read_refusal: Option<Arc<str>>,
-    last_comparison: Instant,
+    pub(super) last_comparison: Instant,
     writes: BTreeMap<u64, Write>,
     comparison: Option<Comparison>,
     /// Whether the agent's last comparison with the catalog succeeded. A failed catalog write also clears this flag.
@@ -178,7 +178,7 @@ pub(super) struct Sync {
     /// together.
     pub(super) splits_checks: bool,
     next_comparison: Instant,
-    revision: u64,
+    pub(super) revision: u64,
     number: u64,
     cluster: usize,
 }
@@ -629,17 +629,19 @@ impl Sync {
         }
     }
 
-    /// Handles a snapshot restore by scheduling a comparison with the catalog after a short random delay. A comparison
-    /// that is already in progress is discarded, because it may have read the old catalog.
-    pub(super) fn handle_restore(&mut self, now: Instant, rng: &mut Rng) {
+    /// Schedules a comparison after a short random delay, because the catalog has changed. A comparison that is already
+    /// in progress is discarded, because it may have read the old catalog.
+    pub(super) fn compare_soon(&mut self, now: Instant, rng: &mut Rng) {
         let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
-        (self.comparison, self.next_comparison) = (None, self.next_comparison.min(soon));
+        self.comparison = None;
+        self.next_comparison = self.next_comparison.min(soon);
     }
 
     /// Schedules an immediate comparison of the local registrations with the catalog. The new token may allow writes
     /// that were denied before.
     pub(super) fn handle_new_token(&mut self, now: Instant) {
-        (self.comparison, self.next_comparison) = (None, now);
+        self.comparison = None;
+        self.next_comparison = now;
     }
 
     pub(super) const fn next_comparison(&self) -> Instant {

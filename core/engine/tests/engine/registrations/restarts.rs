@@ -141,6 +141,20 @@ fn first_runs_are_paced_and_then_spread_over_the_interval() {
 }
 
 #[test]
+fn new_machine_runs_the_checks_that_passed_on_its_predecessor() {
+    let mut bench = restart_dense("passing");
+    let checks = bench.local.checks().map(|check| CheckDefinition { id: check.id.clone(), ..tcp(&check.name, 3_600) });
+    bench.config.local.definitions.services.push(checked("web", checks.collect()));
+    bench.files.clear();
+    bench.restart();
+
+    while let Some(run) = bench.check_runs.pop() {
+        bench.finish_run(run.id, FAIL);
+    }
+    assert!(bench.local.checks().all(|check| check.status == "critical"));
+}
+
+#[test]
 fn hanging_first_runs_give_up_their_slots() {
     let mut bench = restart_dense("critical");
     bench.wait(seconds(18));
