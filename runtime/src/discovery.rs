@@ -1,19 +1,23 @@
-//! Runs the commands of `retry_join = ["exec=COMMAND"]`.
+//! Runs the commands of `retry_join = ["exec=COMMAND"]`, and the lookups of `provider=` entries.
+
+mod aws;
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lictor_core::discovery::{self, MAX_OUTPUT_BYTES};
+use lictor_core::discovery::{self, CloudEntry, MAX_OUTPUT_BYTES};
 use lictor_core::io::Input;
 use lictor_core::log_text::truncate;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::time::timeout;
 
+use crate::check_runner::HttpClient;
 use crate::error::describe;
 use crate::process::{Tracked, shell};
 use crate::task_tracker::TaskTracker;
+pub use aws::check_ec2_location;
 
 /// The wrapper script for a discovery command. It runs the command `$1` with the shell `$0`, prints the exit code to
 /// standard error, and then kills its own process group.
@@ -29,18 +33,41 @@ const EXIT_CODE: &str = "\nlictor-exit-code=";
 const QUOTED_BYTES: usize = 512;
 
 /// Runs a command in the background, and sends the result to the agent.
-pub(crate) fn start(tasks: &TaskTracker, command: String) {
+pub(crate) fn start(tasks: &TaskTracker, client: HttpClient, command: String) {
     let own = tasks.clone();
     tasks.spawn(async move {
-        let output = own.unless_stopping(run(&own, &command, discovery::TIMEOUT)).await;
+        let output = own.unless_stopping(look_up(&own, &client, &command)).await;
         own.send(Input::Discovered { command, output });
     });
 }
 
+/// Returns the addresses that a command prints, or that go-discover would print for EC2.
+async fn look_up(tasks: &TaskTracker, client: &HttpClient, command: &str) -> Result<Bytes, String> {
+    match CloudEntry::from_command(command) {
+        Some(entry) if entry.is_ec2() => {
+            let addresses = aws::addresses(client, &entry).await.map_err(|why| format!("failed: {why}"))?;
+            Ok(addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ").into())
+        }
+        Some(_) => run_discover(tasks, command).await,
+        None => run(tasks, &shell(), command, discovery::TIMEOUT).await,
+    }
+}
+
+/// Runs go-discover. Its messages are discarded, because they may repeat the entry's credentials.
+async fn run_discover(tasks: &TaskTracker, command: &str) -> Result<Bytes, String> {
+    // The command is quoted for a POSIX shell, which `$SHELL` need not be.
+    let cause = match run(tasks, "/bin/sh", &format!("exec 2>/dev/null; {command}"), discovery::TIMEOUT).await {
+        Ok(output) if output.contains(&b'=') => "printed something other than addresses".to_owned(),
+        Ok(output) => return Ok(output),
+        Err(cause) => cause,
+    };
+    Err(format!("failed: `discover` {cause}: for details, run `discover addrs` with the entry"))
+}
+
 /// Runs a command and returns its standard output. Dropping the future stops the command.
-async fn run(tasks: &TaskTracker, command: &str, limit: Duration) -> Result<Bytes, String> {
+async fn run(tasks: &TaskTracker, shell: &str, command: &str, limit: Duration) -> Result<Bytes, String> {
     let late = |_| Err(format!("was killed because it did not finish within {limit:?}"));
-    let (output, errors) = timeout(limit, collect(tasks, command)).await.unwrap_or_else(late)?;
+    let (output, errors) = timeout(limit, collect(tasks, shell, command)).await.unwrap_or_else(late)?;
     let errors = String::from_utf8_lossy(&errors);
     let Some((errors, report)) = errors.rsplit_once(EXIT_CODE) else { return Err("was killed by a signal".to_owned()) };
     match (report.lines().next().unwrap_or_default(), errors.trim()) {
@@ -51,12 +78,11 @@ async fn run(tasks: &TaskTracker, command: &str, limit: Duration) -> Result<Byte
 }
 
 /// Starts a command, and returns its standard output and standard error once both streams are closed.
-async fn collect(tasks: &TaskTracker, command: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
+async fn collect(tasks: &TaskTracker, shell: &str, command: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
     let failed = |error: io::Error| format!("could not be started: {}", describe(&error));
     let (errors, stderr) = io::pipe().map_err(failed)?;
     let mut errors = pipe::Receiver::from_owned_fd(errors.into()).map_err(failed)?;
-    let shell = shell();
-    let program = ["/bin/sh", "-c", SUPERVISOR, &shell, command];
+    let program = ["/bin/sh", "-c", SUPERVISOR, shell, command];
     let mut process = Tracked::start(tasks, &program, &[], Some(stderr)).await.map_err(failed)?;
     tokio::try_join!(read(process.output()), read(&mut errors))
 }
@@ -88,7 +114,7 @@ mod tests {
             tokio::time::pause();
             found
         };
-        let (result, found) = tokio::join!(run(&tasks, &command, Duration::from_secs(60)), expire);
+        let (result, found) = tokio::join!(run(&tasks, "/bin/sh", &command, Duration::from_secs(60)), expire);
         tokio::time::resume();
         assert_eq!(result.unwrap_err(), "was killed because it did not finish within 60s");
         for number in found {

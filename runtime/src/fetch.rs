@@ -18,6 +18,11 @@ impl Fetcher {
         Self { client: HttpClient::new(tasks.clone(), Resolver::new()), tasks }
     }
 
+    /// Returns a client that shares this fetcher's root certificates and resolver.
+    pub(crate) fn client(&self) -> HttpClient {
+        self.client.clone()
+    }
+
     /// Starts a fetch. The agent receives exactly one `Input::Fetched`, no later than the fetch's timeout.
     pub(crate) fn start(&self, fetch: Fetch) {
         let (tasks, client) = (self.tasks.clone(), self.client.clone());

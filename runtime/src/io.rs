@@ -111,7 +111,7 @@ impl Io {
 
     /// Runs a discovery command, and sends its output to the agent.
     pub(crate) fn discover(&self, command: String) {
-        crate::discovery::start(&self.tasks, command);
+        crate::discovery::start(&self.tasks, self.fetcher.client(), command);
     }
 
     /// Resolves a host name, and sends the addresses to the agent.

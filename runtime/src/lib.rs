@@ -59,6 +59,8 @@ pub use clock::Clock;
 pub use data_dir::DataDir;
 #[allow(deprecated)]
 pub use descriptors::share_of_files;
+#[doc(hidden)]
+pub use discovery::check_ec2_location;
 pub use disk::{FilesError, Quota};
 pub use error::StartError;
 pub use gossip::GossipSockets;

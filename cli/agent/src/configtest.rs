@@ -87,7 +87,7 @@ mod tests {
             (r#"{"datacenter": "Old Town"}"#, "Datacenter must be alpha-numeric"),
             (r#"{"acl_default_policy": "maybe"}"#, "Unsupported default ACL policy: maybe"),
             (r#"{"log_level": "loud"}"#, "Invalid log level"),
-            (r#"{"retry_join": ["provider=aws tag_key=a tag_value=b"]}"#, "cannot join"),
+            (r#"{"retry_join": ["provider=aws tag_key=a"]}"#, "cannot join"),
             (r#"{"services": [{"id": "mail-1"}]}"#, "Failed to register service 'mail-1': Service name missing"),
         ] {
             let error = validated(text).unwrap_err();

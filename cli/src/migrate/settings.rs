@@ -1,7 +1,8 @@
 //! Finds the settings of a running Consul agent whose loss would change the agent's behavior.
 
-use lictor_agent::daemon::reason_ignored;
+use lictor_agent::daemon::{check_cloud_entry, reason_ignored};
 use lictor_core::config::Limits;
+use lictor_core::discovery::{CloudEntry, is_cloud_entry};
 use lictor_core::registrations::validation::is_set;
 use serde_json::Value;
 
@@ -56,6 +57,22 @@ const IGNORED_WITH_DEFAULT: [WithDefault; 8] = [
     with_default("/UIContentPath", "ui_content_path", "/ui/"),
 ];
 
+/// Examines a `provider=` entry of the setting `key`.
+fn examine_cloud_entry(key: &str, text: &str, report: &mut Report) {
+    // Consul hides secrets word by word, which can break the quoting of a valid entry.
+    let Ok(entry) = CloudEntry::parse(text) else {
+        report.note("setting", key, "Consul hides part of a provider= entry: check the entry with `lictor validate`");
+        return;
+    };
+    if let Err(why) = check_cloud_entry(text) {
+        report.problem("setting", key, why);
+    } else if entry.is_ec2() && entry.get("access_key_id").is_none() {
+        let why = "Lictor takes AWS credentials from the environment, or from the role of the container or instance. \
+                   It reads neither ~/.aws nor a web identity token";
+        report.note("setting", key, why);
+    }
+}
+
 /// Examines the `DebugConfig` of `/v1/agent/self`.
 pub(super) fn examine(config: &Value, report: &mut Report) {
     if !config.is_object() {
@@ -85,8 +102,9 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
         report.problem("setting", "auto_config", "give each agent its own settings and certificate");
     }
     for (field, key) in [("RetryJoinLAN", "retry_join"), ("RetryJoinWAN", "retry_join_wan")] {
-        if config[field].as_array().into_iter().flatten().filter_map(Value::as_str).any(|to| to.contains("provider=")) {
-            report.problem("setting", key, "Lictor has no built-in cloud providers: replace provider= with exec=");
+        let entries = config[field].as_array().into_iter().flatten().filter_map(Value::as_str);
+        for entry in entries.filter(|entry| is_cloud_entry(entry)) {
+            examine_cloud_entry(key, entry, report);
         }
     }
     if config["EnableLocalScriptChecks"] == false && config["EnableRemoteScriptChecks"] == false {

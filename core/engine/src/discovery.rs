@@ -3,6 +3,13 @@
 //!
 //! The agent asks its driver to run the command with [`Output::Discover`](crate::io::Output::Discover). A command can
 //! come only from the configuration, never from a join request or from the output of another command.
+//!
+//! A `provider=` entry becomes a command that runs go-discover, so every driver supports such entries. A driver that
+//! implements the provider itself recognizes the command with [`CloudEntry::from_command`].
+
+mod cloud_entry;
+
+pub use cloud_entry::CloudEntry;
 
 use crate::log_text::truncate;
 use crate::text_file;
@@ -15,16 +22,36 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// error.
 pub const MAX_OUTPUT_BYTES: usize = 256 << 10;
 
-/// Returns the command of a `retry_join` entry, or `None` if the entry is an address.
+/// The maximum number of addresses in a join request, and of those that are used from one command.
+pub const MAX_ADDRESSES: usize = 256;
+
+/// Returns the command of an `exec=` entry, or `None` for any other entry.
 #[must_use]
 pub fn command_of(entry: &str) -> Option<&str> {
     entry.trim_start().strip_prefix("exec=").map(str::trim)
+}
+
+/// Returns whether an entry is meant as a [`CloudEntry`]. The entry may be invalid.
+#[must_use]
+pub fn is_cloud_entry(entry: &str) -> bool {
+    // No address contains `=`. The check is loose, because errors about an address quote all of it.
+    let names_provider =
+        entry.split('=').rev().skip(1).any(|key| key.trim_end_matches([' ', '"']).ends_with("provider"));
+    names_provider && command_of(entry).is_none()
+}
+
+/// Returns the command that finds the addresses of a `retry_join` entry, or `None` if the entry is an address.
+pub(crate) fn lookup_command(entry: &str) -> Option<String> {
+    if is_cloud_entry(entry) { Some(cloud_entry::command(entry)) } else { command_of(entry).map(str::to_owned) }
 }
 
 /// Returns the error message for a failed command. The message names only the program, because arguments and variables
 /// may contain credentials.
 #[must_use]
 pub fn failure(command: &str, cause: &str) -> String {
+    if let Some(entry) = CloudEntry::from_command(command) {
+        return format!("the discovery for provider={} {cause}", entry.provider());
+    }
     match program(command) {
         Some(program) => format!("the discovery command {:?} {cause}", truncate(&program, 128)),
         None => format!("the discovery command {cause}"),

@@ -57,7 +57,7 @@
 //!
 //! | joining a cluster | |
 //! |---|---|
-//! | [`discovery`] | discovery of addresses to join by running a command |
+//! | [`discovery`] | discovery of addresses to join, through a command or a cloud provider |
 //! | [`auto_encrypt`] | rules for the certificates that servers issue to client agents |
 //!
 //! | services of one agent, in `services/` | |

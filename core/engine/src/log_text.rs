@@ -63,7 +63,7 @@ const HEADER_ATTEMPTS: usize = 8;
 /// ```
 #[must_use]
 pub fn redact<'t>(text: &'t str, known: &[&str]) -> Cow<'t, str> {
-    let mut secrets: Vec<Range<usize>> = credentials(text).chain(tokens(text)).collect();
+    let mut secrets: Vec<Range<usize>> = credentials(text).chain(tokens(text)).chain(cloud_entries(text)).collect();
     for secret in known.iter().filter(|secret| !secret.is_empty()) {
         let is_word = |range: &Range<usize>| {
             !text[..range.start].ends_with(char::is_alphanumeric)
@@ -115,6 +115,17 @@ fn passwords(text: &str) -> impl Iterator<Item = Range<usize>> {
             url.rfind('@').filter(|_| !is_host)
         })?;
         (colon < end).then_some(start + colon + 1..start + end)
+    })
+}
+
+/// Returns the byte ranges of `provider=` entries in the URLs of join requests. Such a request is refused and logged.
+fn cloud_entries(text: &str) -> impl Iterator<Item = Range<usize>> {
+    const ROUTE: &str = "v1/agent/join/";
+    let words = text.contains(ROUTE).then(|| split(text, char::is_whitespace));
+    words.into_iter().flatten().filter_map(|(at, word)| {
+        let (before, target) = word.split_once(ROUTE)?;
+        let has_pair = target.split('?').next()?.contains(['=', '%']);
+        (has_pair && target.contains("provider")).then_some(at + before.len() + ROUTE.len()..at + word.len())
     })
 }
 

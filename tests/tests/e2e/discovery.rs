@@ -69,7 +69,6 @@ fn failures_name_their_cause_and_no_arguments() {
         ("exec=/no/such/program secret", "exited with code 127"),
         ("exec=echo exec=true", "exec= is allowed only in the settings"),
         ("exec= ", "add a command"),
-        ("provider=aws key=secret", "exec=discover -q addrs provider=aws"),
     ] {
         let mut agent = Process::agent(&["-dev", "-retry-max=1", &format!("-retry-join={entry}")]);
         assert_eq!(agent.wait().code(), Some(1), "{entry}");

@@ -10,6 +10,7 @@ mod agent;
 mod agent_tokens;
 mod audit;
 mod auto_encrypt;
+mod auto_join;
 mod backup;
 mod bootstrap;
 mod changes;

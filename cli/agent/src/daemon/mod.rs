@@ -47,6 +47,7 @@ use crate::version::{VERSION, consul_version, is_named_consul};
 #[doc(hidden)]
 pub use crate::{
     configtest::{certificate_faults, engine_config},
+    plan::auto_join::check_cloud_entry,
     settings::reason_ignored,
 };
 

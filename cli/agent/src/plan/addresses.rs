@@ -4,10 +4,11 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
-use lictor_core::discovery::command_of;
+use lictor_core::discovery::{command_of, is_cloud_entry};
 use lictor_http::listener::SocketPermissions;
 use nix::unistd::{Group, User};
 
+use super::auto_join::check_cloud_entry;
 use crate::settings::{AddressTemplate, PartialConfig};
 
 /// An address on which the HTTP API is served.
@@ -184,6 +185,11 @@ pub(super) fn socket_permissions(config: &PartialConfig) -> Result<SocketPermiss
 /// Validates the addresses of `start_join` or `start_join_wan`. Each entry is an IP address or a host name. The agent
 /// resolves host names.
 pub(crate) fn joinable(addresses: &Option<Vec<AddressTemplate>>) -> Result<Vec<String>, String> {
+    if addresses.iter().flatten().any(|address| is_cloud_entry(address)) {
+        return Err("provider= entries are not allowed in start_join or -join: move the entry to retry_join or \
+                    retry_join_wan"
+            .to_owned());
+    }
     let addresses = retry_joinable(addresses)?;
     if addresses.iter().any(|address| command_of(address).is_some()) {
         return Err(
@@ -194,7 +200,7 @@ pub(crate) fn joinable(addresses: &Option<Vec<AddressTemplate>>) -> Result<Vec<S
     Ok(addresses)
 }
 
-/// Validates the entries of `retry_join` or `retry_join_wan`. Each entry is an address or a discovery command.
+/// Validates the entries of `retry_join` or `retry_join_wan`: addresses, discovery commands and cloud entries.
 pub(crate) fn retry_joinable(entries: &Option<Vec<AddressTemplate>>) -> Result<Vec<String>, String> {
     let check = |entry: &AddressTemplate| match command_of(entry) {
         Some("") => {
@@ -203,15 +209,7 @@ pub(crate) fn retry_joinable(entries: &Option<Vec<AddressTemplate>>) -> Result<V
         None if entry.trim().is_empty() => {
             Err("cannot join an empty address: use an IP address or a host name".to_owned())
         }
-        None if entry.contains("provider=") => {
-            // Quote only the provider in the error, because the rest of the entry may contain credentials.
-            let provider = entry.split_whitespace().find(|word| word.contains("provider=")).unwrap_or_default();
-            Err(format!(
-                "cannot join \"{provider} ...\": Lictor has no built-in cloud providers. Use a command that prints the \
-                 addresses instead. For example, with the go-discover tool, set \
-                 retry_join = [\"exec=discover -q addrs {provider} ...\"]"
-            ))
-        }
+        None if is_cloud_entry(entry) => check_cloud_entry(entry).map(|()| entry.to_string()),
         _ => Ok(entry.to_string()),
     };
     entries.iter().flatten().map(check).collect()
@@ -252,11 +250,11 @@ mod tests {
     }
 
     #[test]
-    fn cloud_providers_are_refused() {
+    fn start_join_refuses_cloud_providers() {
         assert!(
             joinable(&Some(vec!["provider=aws tag_key=x".into()]))
                 .unwrap_err()
-                .contains("exec=discover -q addrs provider=aws")
+                .contains("move the entry to retry_join")
         );
         assert_eq!(joinable(&Some(vec!["a".into(), "10.0.0.1:9".into()])).unwrap(), ["a", "10.0.0.1:9"]);
     }

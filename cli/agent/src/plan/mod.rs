@@ -3,6 +3,7 @@
 
 mod acl;
 mod addresses;
+pub(crate) mod auto_join;
 mod autopilot;
 pub(crate) mod dns;
 mod endpoints;
@@ -139,7 +140,7 @@ impl Plan {
     pub(crate) fn of(config: PartialConfig) -> Result<Self, String> {
         let given = Given(config.clone());
         let config = templates::filled(config)?;
-        let mut warnings = Vec::new();
+        let mut warnings = auto_join::warnings(&config);
         let node = Node::of(&config, &mut warnings)?;
         let endpoints = Endpoints::of(&config, &node, &mut warnings)?;
         let leaving = Leaving::of(&config, node.role.server)?;

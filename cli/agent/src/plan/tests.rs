@@ -61,7 +61,7 @@ fn invalid_settings_are_rejected_with_consul_messages() {
         ),
         (PartialConfig { session_ttl_min: Some(Duration::from_secs(86_401)), ..dev() }, "must be at most 24h"),
         (PartialConfig { lan_probe_timeout: Some(Duration::from_secs(2)), ..dev() }, "must not exceed"),
-        (PartialConfig { start_join: Some(vec!["provider=aws".into()]), ..dev() }, "no built-in cloud providers"),
+        (PartialConfig { start_join: Some(vec!["provider=aws".into()]), ..dev() }, "move the entry to retry_join"),
         (PartialConfig { node_meta: Some([("a b".to_owned(), String::new())].into()), ..dev() }, "node_meta"),
     ];
     for (config, expected) in cases {

@@ -353,10 +353,12 @@ impl Kind for Vec<AddressTemplate> {
     }
 
     fn templates(&mut self) -> Vec<&mut String> {
-        // Skip `exec=` commands, which may contain templates meant for another program.
+        // Skip `exec=` commands, which may contain templates meant for another program. Skip cloud entries too,
+        // because an error about a template would quote their credentials.
         self.iter_mut()
             .map(|address| &mut address.0)
             .filter(|text| lictor_core::discovery::command_of(text).is_none())
+            .filter(|text| !lictor_core::discovery::is_cloud_entry(text))
             .collect()
     }
 }

@@ -146,8 +146,8 @@ settings! {
         /// cluster.
         bootstrap: bool = false, "-bootstrap";
         /// IP addresses or host names of existing agents through which this agent joins the cluster. One address is
-        /// enough. This agent retries until one of the listed agents responds. For an entry of the form `exec=COMMAND`,
-        /// the agent runs the command and uses the addresses that it prints.
+        /// enough. This agent retries until one of the listed agents responds. An entry can also be
+        /// `provider=NAME ...` for cloud auto-join, or `exec=COMMAND` for a command that prints addresses.
         retry_join: Vec<AddressTemplate>, "-retry-join=<address>";
         /// Time between attempts to join through `retry_join`. If `retry_max` is 0, the first retries come sooner: the
         /// delay starts at 1s and doubles up to this value.
@@ -496,8 +496,8 @@ settings! {
     }
     "Remote datacenters" {
         /// Addresses of servers in remote datacenters, through which this server joins the gossip between datacenters.
-        /// One address is enough. This server retries until one of the listed servers responds. For an entry of the
-        /// form `exec=COMMAND`, the agent runs the command and uses the addresses that it prints.
+        /// One address is enough. This server retries until one of the listed servers responds. An entry can also be
+        /// `provider=NAME ...` for cloud auto-join, or `exec=COMMAND` for a command that prints addresses.
         retry_join_wan: Vec<AddressTemplate>, "-retry-join-wan=<address>";
         /// Time between attempts to join a remote datacenter.
         retry_interval_wan: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval-wan=<duration>";

@@ -43,7 +43,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("Lictor does not have these metrics", &[
         "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
     ], &[]),
-    because("Lictor does not discover agents through cloud providers; use exec= in retry_join", &[
+    because("Lictor reads cloud auto-join only from provider= entries in retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
     ], &["retry-join-ec2-region=", "retry-join-ec2-tag-key=", "retry-join-ec2-tag-value="]),
     because("gossip keys are always stored in the data directory", &[

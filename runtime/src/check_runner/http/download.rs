@@ -1,11 +1,12 @@
 //! Downloads small documents with the HTTP client that health checks use.
 
 use std::io::Read as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use hyper::StatusCode;
-use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use lictor_core::io::Fetch;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -43,11 +44,45 @@ impl Client {
         }
         Err(format!("stopped after {REDIRECTS} redirects"))
     }
+
+    /// Sends one request, and returns the status and the body of any response. Does not follow redirects, because the
+    /// headers may contain credentials. The caller is responsible for the timeout.
+    ///
+    /// Fails if the decoded body has more than `limit` bytes.
+    pub(crate) async fn request(
+        &self,
+        method: &str,
+        url: &str,
+        headers: &[(&'static str, String)],
+        body: String,
+        limit: usize,
+    ) -> Result<(u16, Bytes), String> {
+        let mut step = first_request(url)?;
+        step.method = method.parse().map_err(|_| "invalid method".to_owned())?;
+        step.body = body.into();
+        step.headers.remove(header::ACCEPT);
+        for (name, value) in headers {
+            let parsed = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
+            let (field, value) = parsed.ok_or_else(|| format!("invalid character in the request header {name}"))?;
+            step.headers.insert(field, value);
+            step.spellings.push((*name).to_owned());
+        }
+        step.host = step.headers.remove(header::HOST);
+
+        let mut answer = self.send(&step, &TlsOptions { skip_verify: false, server_name: String::new() }).await?;
+        Ok((answer.head.status.as_u16(), read_body(&mut answer, limit).await?))
+    }
+
+    /// Returns a client that ignores the proxies of the environment.
+    pub(crate) fn without_proxies(&self) -> Self {
+        Self { proxies: Arc::default(), ..self.clone() }
+    }
 }
 
 /// Reads a body, and decompresses it if it has the gzip encoding. Object stores send that encoding unasked.
 async fn read_body(answer: &mut Answer, limit: usize) -> Result<Bytes, String> {
-    // A body that ends with the connection may be truncated. That is safe here, because truncated JSON does not parse.
+    // A body that ends with the connection may be truncated. That is safe here, because truncated JSON or XML
+    // does not parse.
     let mut body = answer.read_up_to(limit.saturating_add(1)).await?;
     if body.len() <= limit && answer.is_gzip() {
         let compressed = std::mem::take(&mut body);

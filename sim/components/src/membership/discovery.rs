@@ -149,6 +149,11 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
     let mut commands = vec![draw_command(rng)];
     commands.extend(rng.one_in(3).then(|| ("second".to_owned(), "the discovery command \"second\"".to_owned())));
     let mut join: Vec<String> = commands.iter().map(|(command, _)| format!(" exec= {command} ")).collect();
+    if rng.one_in(3) {
+        join.push(" key=it's provider=gce".to_owned());
+        let command = r"discover -q addrs 'key=it'\''s provider=gce' # cloud auto-join";
+        commands.push((command.to_owned(), "the discovery for provider=gce".to_owned()));
+    }
     join.extend(has_host.then(|| HOST.to_owned()));
     let (interval, max) = (secs(*rng.pick(&[1, 3, 9])), *rng.pick(&[0, 0, 0, 1, 3]));
     let mut config = peers::wan_server(US, "dc1");
@@ -217,8 +222,10 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
         }
         cluster.run(millis(1));
     }
-    let request = agent::Request::Join { addresses: vec!["exec=list".to_owned()], wan };
-    let refusal = Some(Err(Error::JoinFailed(vec![COMMAND_REFUSED.to_owned()])));
+    let addresses = vec!["exec=list".to_owned(), "provider=gce key=secret".to_owned()];
+    let request = agent::Request::Join { addresses, wan };
+    let errors = vec![COMMAND_REFUSED.to_owned(), COMMAND_REFUSED.replace("exec=", "provider=")];
+    let refusal = Some(Err(Error::JoinFailed(errors)));
     same!(RULE, cluster.try_call(US, request), refusal, "the reply to a join with a command");
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::agent::action::{Action, Served};
 use crate::agent::context::Context;
 use crate::api::{Error, Response};
 use crate::config::{Config, Retry};
-use crate::discovery;
+use crate::discovery::{self, MAX_ADDRESSES};
 use crate::error::Busy;
 use crate::gossip::{Gossip, JoinError, Status};
 use crate::id::Ticket;
@@ -20,8 +20,6 @@ use crate::time::{Deadlines, Duration, Instant};
 
 /// The maximum number of client-requested joins that can run concurrently.
 const MAX_JOINS: usize = 64;
-/// The maximum number of addresses in one join.
-const MAX_ADDRESSES: usize = 256;
 /// The maximum number of addresses that are tried for one host name.
 const MAX_PER_HOST: usize = 32;
 /// The timeout for resolving a host name.
@@ -33,6 +31,8 @@ const DISCOVER_TIMEOUT: Duration = discovery::TIMEOUT.saturating_add(Duration::f
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// The error message for a discovery command that does not come from the configuration.
 const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join and retry_join_wan";
+/// The error message for a cloud entry that does not come from the configuration.
+const PROVIDER_REFUSED: &str = "provider= is allowed only in the settings retry_join and retry_join_wan";
 /// The timeout of an API call that requests a join. It is only a safeguard, because a join always succeeds or fails
 /// before this timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -287,8 +287,8 @@ impl Joins {
         let (mut commands, mut addresses) = (BTreeSet::new(), Vec::new());
         for entry in entries {
             // Only the configuration may run a command.
-            match discovery::command_of(entry).filter(|_| purpose == Purpose::Retry) {
-                Some(command) => drop(commands.insert(command.to_owned())),
+            match discovery::lookup_command(entry).filter(|_| purpose == Purpose::Retry) {
+                Some(command) => drop(commands.insert(command)),
                 None => addresses.push(entry.clone()),
             }
         }
@@ -312,6 +312,10 @@ impl Joins {
         for text in addresses {
             if discovery::command_of(text).is_some() {
                 join.errors.push(COMMAND_REFUSED.to_owned());
+                continue;
+            }
+            if discovery::is_cloud_entry(text) {
+                join.errors.push(PROVIDER_REFUSED.to_owned());
                 continue;
             }
             match Address::parse(text) {
