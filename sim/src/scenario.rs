@@ -303,6 +303,9 @@ impl Plan {
         if name.name == mixed::NAME && preset.incident.is_none() {
             fault::rare_choices::add(&mut rng, &mut plan.faults);
         }
+        if name.name == mixed::NAME && preset.scale == Scale::Small {
+            crate::workload::crowd::add(&mut plan);
+        }
         if plan.has(bootstrap::KIND.key) {
             fault::add_founding_crashes(&mut rng, &mut plan.faults);
             if !plan.pool.as_ref().is_some_and(|pool| pool.expects) {

@@ -45,6 +45,7 @@ pub(crate) mod propagation;
 pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod replies;
+pub(crate) mod reply_budget;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
 pub(crate) mod slow_links;

@@ -54,7 +54,9 @@ impl World {
     pub(super) fn send_storage_settings(&mut self, host: usize) {
         let mut settings = storage::Settings::default();
         settings.memory_limit = self.hosts[host].memory_limit;
-        settings.quota = self.overload.map(|overload| overload.quota);
+        // A crowd's memory limits are too small for the data of the other workloads.
+        let configured = self.plan.has("crowd").then_some(1 << 30);
+        settings.quota = self.overload.map(|overload| overload.quota).or(configured);
         self.feed(host, Incoming::Quota(settings));
     }
 

@@ -21,6 +21,7 @@ pub(crate) mod cleanup;
 pub(crate) mod client;
 mod components;
 pub mod copies;
+pub(crate) mod crowd;
 pub mod exec;
 mod existing;
 mod expiry;
@@ -131,7 +132,14 @@ pub const KINDS: [&Kind; 40] = [
 
 /// Returns all kinds of workload: [`KINDS`], whose length is part of its type, and those added since.
 pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.into_iter().chain([&bootstrap::KIND, &bystanders::KIND, &sessions::KIND, &machines::KIND, &cleanup::KIND])
+    KINDS.into_iter().chain([
+        &bootstrap::KIND,
+        &bystanders::KIND,
+        &sessions::KIND,
+        &machines::KIND,
+        &cleanup::KIND,
+        &crowd::KIND,
+    ])
 }
 
 /// Builds the workloads of a plan.

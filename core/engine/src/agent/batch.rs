@@ -74,6 +74,9 @@ impl Agent {
         self.storage.discard_obsolete_stores(&mut self.cx);
         self.send_replies();
         self.answer_probes();
+        if self.calls.transfers_due.is_some() {
+            self.poll_transfers();
+        }
         // Send this notice after the replies, because the driver stops the agent when it receives the notice.
         self.membership.notify_left(&mut self.cx);
         self.flush_raft(ready.write);

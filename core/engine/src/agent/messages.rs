@@ -195,7 +195,9 @@ impl Agent {
             return self.cx.send_to(from, address, Body::ForwardReply { id, origin, outcome });
         }
         if is_idempotent || self.calls.seen.is_new(from, &forward, &RaftView::new(&self.raft)) {
-            self.calls.uploads.remove(caller);
+            if self.calls.transfers_due.is_some() && self.calls.uploads.absorbs_resend(self.cx.now, caller) {
+                return;
+            }
             if notes.audit == Some(Audit::Requested) && self.cx.config.protocol >= Protocol::V11 {
                 self.calls.audited.entry(caller).or_default();
             }

@@ -319,6 +319,7 @@ impl Agent {
             }
             Incoming::Quota(settings) => {
                 self.cx.now = self.cx.now.max(now);
+                self.set_reply_budget(settings.memory_limit);
                 self.configure_quota(settings);
                 self.dispatch(now, Input::Timeout, None);
             }
@@ -390,7 +391,6 @@ impl Agent {
         self.poll_membership();
         self.poll_servers();
         self.check_links();
-        self.calls.uploads.expire(now);
         while let Some(ticket) = self.calls.pop_due(now) {
             self.handle_deadline(ticket);
         }

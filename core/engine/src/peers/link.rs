@@ -122,6 +122,15 @@ pub(crate) struct Chunk {
     pub(crate) bytes: Bytes,
 }
 
+impl Chunk {
+    /// Returns the chunk that stands in for a reply that waits. It belongs to a transfer that never completes, so all
+    /// agents since protocol 11 extend the call's deadline. It is not chunk 0, which the agent must pull if the real
+    /// transfer gets lost.
+    pub(crate) const fn keepalive() -> Self {
+        Self { transfer: 0, number: 1, count: 2, bytes: Bytes::new() }
+    }
+}
+
 /// Hashes a set of calls, independently of their order.
 pub(crate) fn digest(calls: impl IntoIterator<Item = CallId>) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;

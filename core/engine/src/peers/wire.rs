@@ -17,6 +17,7 @@ pub use lictor_base::codec::{decode, decode_prefix, encode, encode_into, size};
 
 use crate::id::Term;
 use crate::peers::layout::{self, Layout as _, Writer, Written};
+use crate::peers::link::Signal;
 use crate::peers::packet::{Header, Packet};
 use crate::peers::rpc::Envelope;
 use crate::protocol::Protocol;
@@ -123,8 +124,10 @@ pub fn encode_frame(envelope: &Envelope) -> Bytes {
 #[must_use]
 pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
     let Some(header) = header else { return encode_frame(envelope) };
+    // The envelope follows the chunk, and would otherwise double the buffer.
+    let chunk_bytes = if let Some(Signal::Chunk(chunk)) = &header.signal { chunk.bytes.len() } else { 0 };
     let write = |version| {
-        let mut bytes = Vec::with_capacity(256);
+        let mut bytes = Vec::with_capacity(256 + chunk_bytes);
         bytes.resize(HEADER_BYTES, 0);
         encode_into(header, &mut bytes);
         let mut out = Writer::new(bytes, version);

@@ -7,8 +7,6 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::changes::{self, Journal, Source};
 use super::store::history::Checkpoint;
 use super::store::{QueryResult, Store};
@@ -30,8 +28,8 @@ enum Work {
     Table(Box<TableRead>),
     Changes(Box<ChangesRead>),
     History(Checkpoint),
-    Encode(Box<Reply>),
-    Decode(Ticket, u64, Vec<Bytes>),
+    Encode(Box<Reply>, usize),
+    Decode(Ticket, u64, Vec<u8>),
     Free(Arc<dyn Any + Send + Sync>),
 }
 
@@ -44,7 +42,7 @@ pub struct ReadOutcome(pub(crate) Box<Outcome>);
 #[derive(Clone, Debug)]
 pub(crate) enum Outcome {
     Read(Evaluated),
-    Encoded(Bytes),
+    Encoded(layout::Rope),
     /// The reply that a transfer has delivered, or `None` if it is invalid.
     Decoded {
         ticket: Ticket,
@@ -94,14 +92,14 @@ impl BackgroundTask {
         Self(Work::History(checkpoint))
     }
 
-    /// Returns a task that encodes a reply for another agent.
-    pub(crate) fn encode(reply: Reply) -> Self {
-        Self(Work::Encode(Box::new(reply)))
+    /// Returns a task that runs [`layout::encode_rope`].
+    pub(crate) fn encode(reply: Reply, own_bytes: usize) -> Self {
+        Self(Work::Encode(Box::new(reply), own_bytes))
     }
 
-    /// Returns a task that decodes the chunks of a reply.
-    pub(crate) const fn decode(ticket: Ticket, transfer: u64, chunks: Vec<Bytes>) -> Self {
-        Self(Work::Decode(ticket, transfer, chunks))
+    /// Returns a task that decodes a downloaded reply.
+    pub(crate) const fn decode(ticket: Ticket, transfer: u64, bytes: Vec<u8>) -> Self {
+        Self(Work::Decode(ticket, transfer, bytes))
     }
 
     /// Runs the task. Returns the outcome, or `None` if the agent does not wait for this kind of task.
@@ -110,9 +108,9 @@ impl BackgroundTask {
         let outcome = match self.0 {
             Work::Table(read) => Outcome::Read(read.run()),
             Work::Changes(read) => Outcome::Read(read.run()),
-            Work::Encode(reply) => Outcome::Encoded(layout::encode_reply(&reply)),
-            Work::Decode(ticket, transfer, chunks) => {
-                Outcome::Decoded { ticket, transfer, reply: layout::decode_reply(&chunks.concat()) }
+            Work::Encode(reply, own_bytes) => Outcome::Encoded(layout::encode_rope(&reply, own_bytes)),
+            Work::Decode(ticket, transfer, bytes) => {
+                Outcome::Decoded { ticket, transfer, reply: layout::decode_reply(&bytes) }
             }
             Work::History(checkpoint) => {
                 checkpoint.build();

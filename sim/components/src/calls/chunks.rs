@@ -175,8 +175,6 @@ fn check_kept_reply(rng: &mut Rng, disconnects: bool) -> CheckOutcome {
     let check = |cluster: &mut Cluster, is_kept: bool, when: &str| {
         cluster.silent = Some(CLIENT);
         cluster.sent.clear();
-        // A reply has no timer of its own.
-        cluster.feed(SERVER, Input::Timeout);
         cluster.deliver(&pull);
         same!("chunks/kept", cluster.sent.iter().any(is_chunk), is_kept, "whether the server has the reply {when}");
         Ok(())

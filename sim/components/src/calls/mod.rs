@@ -17,6 +17,7 @@ mod quota;
 mod quota_default;
 mod rate_classes;
 mod rates;
+mod reply_budget;
 mod rerouting;
 mod route;
 mod settlement;
@@ -42,6 +43,7 @@ tests! {
     quota_default: value, small_server, upgrade * 2, restores * 2, restored_suspension;
     rate_classes: floods;
     rates: buckets, internal_calls;
+    reply_budget: long_waits, stalled_receiver, whole_replies;
     rerouting: outcomes, confirmations;
     settlement: lost_reply * 2, lost_request * 2, own_errors * 2, full_followers, old_servers;
     sizes: boundaries;

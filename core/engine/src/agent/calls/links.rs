@@ -104,6 +104,11 @@ impl Links {
         self.calls.range((server, Ticket(0))..=(server, Ticket(u64::MAX))).map(|((_, ticket), ())| *ticket)
     }
 
+    /// Returns whether any link has carried chunks.
+    pub(crate) fn has_chunks(&self) -> bool {
+        self.links.values().any(|link| link.last_chunk.is_some())
+    }
+
     pub(crate) fn note_sign_of_life(&mut self, now: Instant, from: PeerId) {
         if let Some(link) = self.links.get_mut(&from) {
             link.last_heard = Some(now);

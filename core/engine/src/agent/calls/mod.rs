@@ -11,7 +11,7 @@
 //! | `streams.rs` | sharing a forwarded read between equal change streams |
 //! | `resend.rs` | the attempts to forward a call, and the limits on a reply |
 //! | `links.rs` | the liveness of the servers that have forwarded calls |
-//! | `transfers.rs` | large replies that travel in chunks |
+//! | `transfers.rs` | large replies that travel in chunks, and their memory budgets |
 //! | `tracked.rs` | the IDs with which forwarded writes take effect exactly once |
 //! | `tokens.rs` | token resolution on agents that do not store tokens |
 //! | `token_cache.rs` | the bounded map in which `tokens.rs` caches its answers |
@@ -113,6 +113,9 @@ pub(super) struct Calls {
     pub(super) seen: Deduplication,
     pub(super) links: links::Links,
     pub(super) uploads: transfers::Uploads,
+    pub(super) downloads: transfers::Downloads,
+    /// The time by which the transfers must be polled. It is `None` without transfers, so they cost other calls nothing.
+    pub(super) transfers_due: Option<Instant>,
     /// The probes of the current batch, each with the caller of the last call that it covers.
     pub(super) probes: Vec<(Caller, Probe)>,
     pub(super) write_ids: tracked::WriteIds,
@@ -633,6 +636,7 @@ impl Calls {
         } else {
             let tokens = Instant::earlier(self.tokens.poll_timeout(), self.permissions.poll_timeout());
             let calls = Instant::earlier(self.deadlines.next(), self.links.poll_timeout());
+            let calls = Instant::earlier(calls, self.transfers_due);
             Instant::earlier(calls, Instant::earlier(tokens, self.replica_lag.poll_timeout()))
         }
     }

@@ -6,7 +6,8 @@
 //! | `drain.rs` | ends the waits of this agent's clients before a restart |
 //! | `wake.rs` | wakes calls on a deadline, a store change, a leader change, a quorum or a resolved token |
 //! | `probes.rs` | probes servers, and repairs lost messages |
-//! | `chunks.rs` | sends and receives large replies |
+//! | `chunks.rs` | receives large replies, and polls all transfers |
+//! | `replies.rs` | sends replies to other agents, within the budget |
 //! | `settle.rs` | applies forwarded writes exactly once |
 //! | `retry.rs` | handles the outcome of a forwarded call: an answer, a timeout or a lost server |
 //! | `outdated.rs` | leaves a server that is stale or has lost its leader |
@@ -53,6 +54,7 @@ mod outdated;
 mod probes;
 mod quota;
 mod read;
+mod replies;
 mod resolution;
 mod retry;
 mod revocation;

@@ -141,6 +141,7 @@ impl Agent {
         while let Some((last, probe)) = self.calls.probes.pop() {
             let Caller::Peer { peer, address, origin, remote, knows, .. } = last else { continue };
             let covered = Caller::Peer { peer, address, origin, id: CallId(0), remote, knows }..=last;
+            self.report_waiting_replies(covered.clone());
             let uploads = self.calls.uploads.renew(self.cx.now, covered.clone());
             let mut open: Vec<CallId> = self.calls.callers(covered).filter_map(Caller::forwarded_id).collect();
             open.extend(uploads.iter().map(|(id, _)| *id));

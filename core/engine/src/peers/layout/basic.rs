@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::{Invalid, Layout, Reader, Writer};
+use super::{Invalid, Layout, Reader, SHARED_BYTES, Writer};
 use crate::time::Duration;
 
 const TWO_BYTES: u8 = 251;
@@ -136,6 +136,14 @@ fn write_bytes(bytes: &[u8], out: &mut Writer) {
     out.put(bytes);
 }
 
+#[inline(never)]
+fn write_large_value(value: &Bytes, out: &mut Writer) {
+    match &mut out.shared {
+        Some(shared) => shared.push((out.bytes.len(), value.clone())),
+        None => out.put(value),
+    }
+}
+
 fn read_bytes<'a>(input: &mut Reader<'a>) -> Result<&'a [u8], Invalid> {
     let length = usize::read(input)?;
     input.take(length)
@@ -143,7 +151,12 @@ fn read_bytes<'a>(input: &mut Reader<'a>) -> Result<&'a [u8], Invalid> {
 
 impl Layout for Bytes {
     fn write(&self, out: &mut Writer) {
-        write_bytes(self, out);
+        self.len().write(out);
+        if self.len() >= SHARED_BYTES {
+            write_large_value(self, out);
+        } else {
+            out.put(self);
+        }
     }
 
     fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {

@@ -23,6 +23,7 @@
 //! | responses and errors | `responses.rs` |
 //! | shared records: nodes, services, sessions, tokens | `records.rs` |
 //! | requests and results of key history | `history.rs` |
+//! | encodings that share large values | `rope.rs` |
 //!
 //! The rows for the log's commands are in `store/layout.rs`.
 
@@ -33,8 +34,12 @@ mod messages;
 mod records;
 mod requests;
 mod responses;
+mod rope;
 #[cfg(test)]
 mod tests;
+
+use bytes::Bytes;
+pub(crate) use rope::{Rope, SHARED_BYTES};
 
 use crate::api::{Reply, Request, Response};
 use crate::protocol::Protocol;
@@ -65,6 +70,8 @@ pub(crate) struct Writer {
     /// Whether this is a dry run. A dry run discards the output, and only determines whether the data needs a newer
     /// protocol version (see `lacks`).
     is_dry: bool,
+    /// The large values that `bytes` omits, each with its offset. It is `None` unless the output is a [`Rope`].
+    shared: Option<Vec<(usize, Bytes)>>,
 }
 
 /// A value encoded in a given protocol version.
@@ -81,7 +88,7 @@ pub(crate) struct Written {
 impl Writer {
     /// Creates a writer that appends to `bytes`.
     pub(crate) const fn new(bytes: Vec<u8>, version: Protocol) -> Self {
-        Self { bytes, version, lacks: None, is_broken: false, is_dry: false }
+        Self { bytes, version, lacks: None, is_broken: false, is_dry: false, shared: None }
     }
 
     pub(crate) fn finish(self) -> Written {
@@ -190,20 +197,33 @@ pub(crate) fn read_prefix<T: Layout>(bytes: &[u8], version: Protocol) -> Result<
 /// Encodes a reply on its own, for a transfer in chunks or for the record of results. The encoding is that of
 /// protocol 11, unless the reply has a variant that only protocol 12 can represent, or updates a copy of checks. A reply
 /// that needs a later protocol starts with that protocol's number, which is not the tag of `Ok` or `Err`.
-pub(crate) fn encode_reply(reply: &Reply) -> bytes::Bytes {
+pub(crate) fn encode_reply(reply: &Reply) -> Bytes {
+    write_reply(reply, |version| Writer::new(Vec::new(), version)).bytes.into_boxed_slice().into()
+}
+
+/// Encodes a reply like [`encode_reply`], but without copying its large values. `own_bytes` estimates the size of the rest.
+pub(crate) fn encode_rope(reply: &Reply, own_bytes: usize) -> Rope {
+    // A buffer that grows would briefly need twice the memory.
+    let buffer = || Vec::with_capacity(own_bytes + own_bytes / 16);
+    let out = write_reply(reply, |version| Writer { shared: Some(Vec::new()), ..Writer::new(buffer(), version) });
+    Rope::new(&out.bytes.into_boxed_slice().into(), out.shared.unwrap_or_default())
+}
+
+fn write_reply(reply: &Reply, writer: impl Fn(Protocol) -> Writer) -> Writer {
     // The checks come last, so a reader of protocol 11 finds trailing bytes and cannot mistake the reply.
     let has_checks = matches!(reply, Ok(Response::Changes(read)) if read.value.checks.is_some());
-    let mut out = Writer::new(Vec::new(), if has_checks { Protocol::V12 } else { Protocol::V11 });
+    let mut out = writer(if has_checks { Protocol::V12 } else { Protocol::V11 });
     reply.write(&mut out);
     if out.is_broken {
-        out = Writer::new(Vec::new(), Protocol::V12);
+        out = writer(Protocol::V12);
         reply.write(&mut out);
     }
     if out.is_broken {
-        out = Writer::new(vec![13], Protocol::V13);
+        out = writer(Protocol::V13);
+        out.put(&[13]);
         reply.write(&mut out);
     }
-    out.bytes.into_boxed_slice().into()
+    out
 }
 
 /// Decodes the result of [`encode_reply`].

@@ -1,0 +1,196 @@
+//! Decides when a server starts each large reply of one size class.
+//!
+//! Receivers take turns, and each gets its replies in order. A receiver may use a quarter of the budget, so a slow one
+//! delays only itself. One reply may run outside the budget, which lets replies of any size finish.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::budget::Budget;
+use crate::agent::calls::Caller;
+use crate::id::PeerId;
+use crate::time::{Duration, Instant};
+
+/// The limits on the unasked bytes of one receiver's running replies. The receiver cannot defer those bytes, however
+/// little memory it has. A remote receiver needs more of them to fill its longer round trips.
+const UNASKED_BYTES: usize = 4 << 20;
+const REMOTE_UNASKED_BYTES: usize = 16 << 20;
+
+/// The limit on the unasked bytes of the unfinished replies that have started within one [`BURST_TIME`]. One write can
+/// wake all agents, and their chunks would otherwise pile up in the send queues. The time limit keeps slow receivers
+/// from delaying others while the budget has space.
+const BURST_BYTES: usize = 4 << 20;
+const BURST_TIME: Duration = Duration::from_millis(100);
+
+/// The number of receivers that a reply may overtake because their replies do not fit. It bounds the cost of a search.
+const MAX_OVERTAKEN: usize = 16;
+
+/// One run of a receiving agent. A restarted agent must not wait for the replies to its previous run.
+type Receiver = (PeerId, u64);
+
+/// The memory that a reply needs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Claim {
+    /// The sequence number, which identifies the claim.
+    pub(super) number: u64,
+    pub(super) to: Caller,
+    pub(super) waiting_bytes: usize,
+    pub(super) running_bytes: usize,
+    pub(super) unasked_bytes: usize,
+}
+
+impl Claim {
+    fn receiver(&self) -> Receiver {
+        let Caller::Peer { peer, origin, .. } = self.to else { unreachable!("only other agents receive uploads") };
+        (peer, origin)
+    }
+}
+
+/// The replies to one receiver.
+#[derive(Debug, Default)]
+struct Lane {
+    waiting: BTreeMap<u64, Claim>,
+    waiting_bytes: usize,
+    running_bytes: usize,
+    unasked_bytes: usize,
+    /// Whether the receiver is in [`Scheduler::turns`].
+    is_listed: bool,
+}
+
+impl Lane {
+    /// Returns the next waiting reply, unless it would exceed the receiver's share.
+    fn next(&self, budget: Budget) -> Option<Claim> {
+        let (_, claim) = self.waiting.first_key_value()?;
+        let max_unasked = if claim.to.is_remote() { REMOTE_UNASKED_BYTES } else { UNASKED_BYTES };
+        let fits = self.running_bytes + claim.running_bytes <= budget.running / 4
+            && self.unasked_bytes + claim.unasked_bytes <= max_unasked;
+        (fits || self.running_bytes == 0).then_some(*claim)
+    }
+}
+
+/// The waiting and running replies of one size class.
+#[derive(Debug, Default)]
+pub(super) struct Scheduler {
+    pub(super) budget: Budget,
+    lanes: BTreeMap<Receiver, Lane>,
+    /// The receivers that may be able to start a reply, in the order of their turns.
+    turns: VecDeque<Receiver>,
+    waiting_bytes: usize,
+    /// The memory of the running replies, except for the overdraft.
+    running_bytes: usize,
+    /// The claim that runs outside the budget.
+    overdraft: Option<u64>,
+    burst: Burst,
+}
+
+/// The unfinished replies that have started recently.
+#[derive(Debug, Default)]
+struct Burst {
+    until: Option<Instant>,
+    claims: BTreeMap<u64, usize>,
+    bytes: usize,
+}
+
+impl Scheduler {
+    /// Queues a reply.
+    pub(super) fn add(&mut self, claim: Claim) {
+        let lane = self.lanes.entry(claim.receiver()).or_default();
+        lane.waiting.insert(claim.number, claim);
+        lane.waiting_bytes += claim.waiting_bytes;
+        self.waiting_bytes += claim.waiting_bytes;
+        self.relist(claim.receiver());
+    }
+
+    /// Returns whether a waiting reply exceeds the memory for waiting. One receiver may use half of that memory.
+    pub(super) fn overflows(&self, claim: &Claim) -> bool {
+        let own = self.lanes.get(&claim.receiver()).map_or(0, |lane| lane.waiting_bytes);
+        let exceeds = |used: usize, limit: usize| used > limit.max(claim.waiting_bytes);
+        exceeds(self.waiting_bytes, self.budget.waiting) || exceeds(own, self.budget.waiting / 2)
+    }
+
+    /// Charges the next reply that may start, and returns its caller.
+    pub(super) fn start_next(&mut self, now: Instant) -> Option<Caller> {
+        if self.burst.until.is_some_and(|until| until <= now) {
+            self.burst = Burst::default();
+        }
+
+        let mut position = 0;
+        while position <= MAX_OVERTAKEN && self.burst.bytes < BURST_BYTES {
+            let receiver = *self.turns.get(position)?;
+            let lane = self.lanes.get_mut(&receiver).expect("a listed receiver has a lane");
+            let claim = lane.next(self.budget);
+
+            // An overtaken receiver keeps its place, so it gets the overdraft before any later one.
+            let fits = claim.is_none_or(|claim| self.running_bytes + claim.running_bytes <= self.budget.running);
+            let may_overdraw = self.overdraft.is_none() && lane.running_bytes == 0;
+            if !fits && !may_overdraw {
+                position += 1;
+                continue;
+            }
+
+            self.turns.remove(position);
+            lane.is_listed = false;
+            if let Some(claim) = claim {
+                self.charge(now, &claim, fits);
+                self.relist(receiver);
+                return Some(claim.to);
+            }
+            self.relist(receiver);
+        }
+        None
+    }
+
+    fn charge(&mut self, now: Instant, claim: &Claim, fits: bool) {
+        let lane = self.lanes.get_mut(&claim.receiver()).expect("a claim has a lane");
+        lane.waiting.remove(&claim.number);
+        lane.waiting_bytes -= claim.waiting_bytes;
+        lane.running_bytes += claim.running_bytes;
+        lane.unasked_bytes += claim.unasked_bytes;
+
+        self.waiting_bytes -= claim.waiting_bytes;
+        if fits {
+            self.running_bytes += claim.running_bytes;
+        } else {
+            self.overdraft = Some(claim.number);
+        }
+
+        // A remote reply takes long to finish, even if its chunks leave the send queue at once.
+        if !claim.to.is_remote() {
+            self.burst.until.get_or_insert(now + BURST_TIME);
+            self.burst.claims.insert(claim.number, claim.unasked_bytes);
+            self.burst.bytes += claim.unasked_bytes;
+        }
+    }
+
+    /// Releases the memory of a waiting or running reply.
+    pub(super) fn remove(&mut self, claim: &Claim) {
+        let lane = self.lanes.get_mut(&claim.receiver()).expect("a claim has a lane");
+        if lane.waiting.remove(&claim.number).is_some() {
+            lane.waiting_bytes -= claim.waiting_bytes;
+            self.waiting_bytes -= claim.waiting_bytes;
+        } else {
+            lane.running_bytes -= claim.running_bytes;
+            lane.unasked_bytes -= claim.unasked_bytes;
+            self.burst.bytes -= self.burst.claims.remove(&claim.number).unwrap_or(0);
+            if self.overdraft.take_if(|number| *number == claim.number).is_none() {
+                self.running_bytes -= claim.running_bytes;
+            }
+        }
+        self.relist(claim.receiver());
+    }
+
+    /// Gives a receiver a turn if it can use one, and forgets a receiver that has no replies.
+    fn relist(&mut self, receiver: Receiver) {
+        let Some(lane) = self.lanes.get_mut(&receiver).filter(|lane| !lane.is_listed) else { return };
+        if lane.next(self.budget).is_some() {
+            lane.is_listed = true;
+            self.turns.push_back(receiver);
+        } else if lane.running_bytes == 0 {
+            self.lanes.remove(&receiver);
+        }
+    }
+
+    /// Returns the end of the burst, if replies wait for it.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.burst.until.filter(|_| self.burst.bytes >= BURST_BYTES && !self.turns.is_empty())
+    }
+}
