@@ -121,8 +121,9 @@ impl DataDir {
             Ok(Some(node_id))
         };
         let takeover = takeover::take_over(&self.path, &mut files, config)?;
-        let recovered = recover(&self.path, &mut files, config.server, self.node_id, renew_id)?;
+        let mut recovered = recover(&self.path, &mut files, config.server, self.node_id, renew_id)?;
         takeover.check(&recovered).map_err(|why| takeover::refusal(&self.path, &why))?;
+        takeover.restrict(&mut recovered);
         Ok((recovered, files, node_id))
     }
 }

@@ -294,6 +294,9 @@ impl Plan {
         if name.name == mixed::NAME && is_pooled && (!is_large || rng.one_in(2)) {
             plan.workloads.insert(cleanup::KIND.key.to_owned(), (cleanup::KIND.draw)(&mut rng, cluster));
         }
+        if name.name == mixed::NAME && is_pooled {
+            crate::workload::scaling::add(&mut plan, preset.incident == Some(fault::incidents::Incident::Expiry));
+        }
         if let Some(incident) = preset.incident {
             incident.schedule(&mut rng, &mut plan);
         }

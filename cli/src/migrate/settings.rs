@@ -9,8 +9,7 @@ use serde_json::Value;
 use super::report::Report;
 
 /// The ignored settings that are off by default: the JSON pointer into `DebugConfig`, and the configuration key.
-const IGNORED: [(&str, &str); 22] = [
-    ("/AdvertiseReconnectTimeout", "advertise_reconnect_timeout"),
+const IGNORED: [(&str, &str); 21] = [
     ("/AutopilotMinQuorum", "autopilot.min_quorum"),
     ("/AutopilotRedundancyZoneTag", "autopilot.redundancy_zone_tag"),
     ("/ConfigEntryBootstrap", "config_entries"),

@@ -63,6 +63,9 @@ pub enum Incoming {
     /// A server's memory limit and configured quota. A driver sends them before the first call, and after a reload.
     /// Without this input, the server's memory limit counts as unknown.
     Quota(crate::api::storage::Settings),
+    /// The time after its failure at which the cluster removes this client agent (`advertise_reconnect_timeout`). A driver
+    /// sends it after the start. A server ignores it.
+    ReconnectTimeout(Duration),
 }
 
 impl From<Input> for Incoming {

@@ -414,6 +414,14 @@ impl Gossip {
         self.timers.set(Due::Reap, self.now + self.options.reap_interval);
     }
 
+    /// Removes a failed or unseen member from the local list ahead of the reconnect timeout. Other members are not told.
+    pub fn drop_failed(&mut self, name: &Name) {
+        self.unseen.remove(name);
+        if self.members.get(name).is_some_and(|member| member.status() == Status::Failed) {
+            self.remove_member(name);
+        }
+    }
+
     fn remove_member(&mut self, name: &Name) {
         self.probe_list.retain(|other| other != name);
         self.coordinates.remove(name);

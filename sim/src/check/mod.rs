@@ -46,6 +46,7 @@ pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod reply_budget;
+pub(crate) mod scaling;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
 pub(crate) mod slow_links;
@@ -68,8 +69,9 @@ const LAN_LATENCY_US: u64 = 50_000;
 /// Returns whether a plan can have services or sessions whose health depends on gossip in a LAN.
 fn judges_health(plan: &Plan) -> bool {
     let Some(pool) = &plan.pool else { return false };
-    let has_more_than_keys =
-        pool.services > 0 || plan.workload_keys().any(|key| key != "cleanup") || crate::fault::fleet::is_planned(plan);
+    let has_more_than_keys = pool.services > 0
+        || plan.workload_keys().any(|key| key != "cleanup" && key != "scaling")
+        || crate::fault::fleet::is_planned(plan);
     has_more_than_keys && plan.network.latency_us.1 + plan.network.jitter_us <= LAN_LATENCY_US
 }
 
@@ -105,6 +107,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(failover::Failover::default()),
         Box::new(slow_links::SlowLinks::default()),
         Box::new(identity::Identity),
+        Box::new(scaling::Scaling::default()),
         Box::new(expiry::Expiry::default()),
         Box::new(paging::Paging),
         Box::new(replies::Replies::default()),

@@ -186,6 +186,12 @@ impl Cluster {
         self.restart(host);
     }
 
+    /// Restarts a host's agent, which from then on has the setting `advertise_reconnect_timeout`.
+    pub fn restart_with_reconnect_timeout(&mut self, host: u64, timeout: Duration) {
+        self.world.hosts[index(host)].reconnect_timeout = Some(timeout);
+        self.restart(host);
+    }
+
     /// Powers off a host, gives it a new IP address, and restarts its agent. Returns the new gossip address.
     pub fn move_host(&mut self, host: u64) -> std::net::SocketAddr {
         self.power_off(host);

@@ -5,7 +5,9 @@ use lictor_core::rng::Rng;
 
 use super::ambushes::Handover;
 use super::fleet::{Blackout, BlockedPort, DeadService, Port, RotatedToken, Successor};
-use super::machines::{Crash, PowerCut};
+use super::last_voter::LastVoter;
+use super::machines::{Crash, Pause, PowerCut};
+use super::network::{Cut, Partition};
 use super::{ScheduledFault, Target};
 use crate::kernel::rng::RngExt as _;
 use crate::plan::Plan;
@@ -34,18 +36,24 @@ pub(crate) enum Incident {
     DeafLeader,
     /// A service dies behind any blocked port.
     AnyPort,
+    /// A client agent is dead, paused or cut off for longer than the reconnect timeout that it advertises.
+    Expiry,
+    /// The last voter leaves before the other servers are promoted.
+    LastVoter,
     /// A service dies and recovers while its token is deleted.
     Rotation,
 }
 
 impl Incident {
     /// The incidents of successive worlds.
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::QuickSuccessor,
         Self::LostMachine,
         Self::DeafLeader,
         Self::Rotation,
         Self::LateBoot,
+        Self::Expiry,
+        Self::LastVoter,
         Self::AnyPort,
         Self::LateSuccessor,
     ];
@@ -92,6 +100,25 @@ impl Incident {
                 faults.push(ScheduledFault::new(start_ms, BlockedPort { target, port, ms }));
                 faults.push(ScheduledFault::new(soon, DeadService { target, ms }));
                 ms
+            }
+            Self::Expiry => {
+                faults.push(ScheduledFault::new(start_ms, DeadService { target, ms: 3_000 }));
+                faults.push(match rng.below(4) {
+                    0 => ScheduledFault::new(soon, PowerCut { target: last, down_ms: OVERDUE_MS - 3_000 }),
+                    1 => ScheduledFault::new(soon, Blackout { target: last, down_ms: OVERDUE_MS - 3_000 }),
+                    2 => ScheduledFault::new(soon, Pause { target: last, ms: 30_000 }),
+                    _ => ScheduledFault::new(soon, Partition { cut: Cut::Alone(last), ms: 30_000 }),
+                });
+                if rng.one_in(3) {
+                    let handover = Handover { target: Target::Host(0), ms: 1_000 };
+                    faults.push(ScheduledFault::new(soon + rng.between(5_000, 15_000), handover));
+                }
+                OVERDUE_MS
+            }
+            Self::LastVoter => {
+                let fault = LastVoter { down_ms: 5_000, wipes: rng.one_in(2), blocks: rng.one_in(3) };
+                faults.push(ScheduledFault::new(start_ms, fault));
+                25_000
             }
             Self::Rotation => {
                 faults.push(ScheduledFault::new(start_ms, RotatedToken { ms: 17_000 }));

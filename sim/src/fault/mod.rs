@@ -16,6 +16,7 @@ pub(crate) mod feasible;
 pub(crate) mod fleet;
 pub mod impostors;
 pub(crate) mod incidents;
+mod last_voter;
 pub mod machines;
 pub mod members;
 mod messages;

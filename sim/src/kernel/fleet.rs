@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use lictor_core::time::Instant;
+use lictor_core::io::Incoming;
+use lictor_core::protocol::Protocol;
+use lictor_core::time::{Duration, Instant};
 
 use super::workload::HostChange;
 use super::{CheckOutcome, World};
@@ -18,12 +20,26 @@ pub(crate) struct Fleet {
     pub(crate) old_token_until: Instant,
     /// The host that ran before the latest blackout, and boots late.
     pub(crate) straggler: Option<usize>,
+    /// The reconnect timeout of each client agent that has ever advertised one, by name.
+    pub(crate) ephemeral: BTreeMap<String, Duration>,
 }
 
 impl World {
     /// Returns whether the check of a host's service would fail now.
     pub(crate) fn is_service_down(&self, host: usize) -> bool {
         self.fleet.outages.get(&host).is_some_and(|until| self.now < *until)
+    }
+
+    /// Gives a running agent its `advertise_reconnect_timeout`. Earlier releases ignore the setting.
+    pub(crate) fn send_reconnect_timeout(&mut self, host: usize) {
+        let target = &self.hosts[host];
+        let Some(timeout) = target.reconnect_timeout.filter(|_| target.config.protocol >= Protocol::V13) else {
+            return;
+        };
+        if !target.config.server {
+            self.fleet.ephemeral.insert(target.config.name.clone(), timeout);
+        }
+        self.feed(host, Incoming::ReconnectTimeout(timeout));
     }
 
     /// Stops a host without warning, and gives it an empty disk and a new node ID. The host keeps its name.

@@ -50,6 +50,10 @@ pub(crate) struct Host {
     pub(crate) has_known: Protocol,
     pub(crate) config: Config,
     pub(crate) networks: config::AllowedNetworks,
+    /// The setting `advertise_reconnect_timeout`.
+    pub(crate) reconnect_timeout: Option<Duration>,
+    /// Whether the agent has started with the remains of a lost log.
+    pub(crate) must_rejoin: bool,
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
     pub(crate) rng: Rng,
@@ -244,6 +248,8 @@ impl Host {
         Self {
             config,
             networks: config::AllowedNetworks::default(),
+            reconnect_timeout: None,
+            must_rejoin: false,
             clock: Clock::new(Instant::from_millis(host.clock_ms), host.drift_ppm),
             plan: host,
             disk: Disk::default(),
@@ -436,6 +442,7 @@ impl Host {
         self.disk.sync_repairs(&recovered.repairs);
         self.is_setting_log_aside = false;
         self.warnings.clone_from(&recovered.warnings);
+        self.must_rejoin = recovered.must_rejoin;
         self.config.local.time_of_day = Some(self.read_wall_clock(now));
         self.log_marks.start(recovered.log.end.extent().seq);
         let agent = Agent::start_within(

@@ -80,6 +80,7 @@ impl World {
         if self.hosts[host].memory_limit.is_some() {
             self.send_storage_settings(host);
         }
+        self.send_reconnect_timeout(host);
         // The first step needs no input.
         self.schedule_run(host);
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Started))

@@ -333,8 +333,8 @@ mod tests {
         (all, missing)
     }
 
-    /// The selected workloads, `machines`, `cleanup`, access control and the three other features.
-    const FEATURES: usize = SELECTED.len() - SETTINGS + 6;
+    /// The selected workloads, `machines`, `cleanup`, `scaling`, access control and the three other features.
+    const FEATURES: usize = SELECTED.len() - SETTINGS + 7;
 
     #[test]
     fn first_block_covers_every_feature_and_most_pairs() {

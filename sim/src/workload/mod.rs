@@ -45,6 +45,7 @@ mod records;
 pub mod registrations;
 pub mod resolvers;
 mod runaway;
+pub(crate) mod scaling;
 mod service_watchers;
 mod sessions;
 mod text;
@@ -139,6 +140,7 @@ pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
         &machines::KIND,
         &cleanup::KIND,
         &crowd::KIND,
+        &scaling::KIND,
     ])
 }
 

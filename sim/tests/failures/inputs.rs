@@ -10,11 +10,12 @@ use lictor_core::io::{Incoming, Input};
 use lictor_sim::{CheckOutcome, Checker, Phase, Plan, Simulation, World};
 
 /// Where to look for the less common inputs: the kind, a scenario, and a text in the JSON of the promising plans.
-const SOURCES: [(&str, &str, &str); 18] = [
+const SOURCES: [(&str, &str, &str); 19] = [
     ("Drain", "mixed", "\"graceful_restart\""),
     ("Discovered", "mixed", "\"discovers\":true"),
     ("Inspection", "mixed", "\"machines\""),
     ("Quota", "mixed", "\"memory_mib\""),
+    ("ReconnectTimeout", "mixed", "\"reconnect_timeout_ms\":5000"),
     ("Backups", "backups", ""),
     ("ExtendedCall", "backups", ""),
     ("CheckDone", "checks", ""),

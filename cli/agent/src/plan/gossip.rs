@@ -1,6 +1,7 @@
 //! Builds the timing options and the allowed networks of the LAN and WAN gossip pools.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use lictor_core::config::AllowedNetworks;
 use lictor_core::gossip::{Network, Options};
@@ -36,6 +37,28 @@ pub(crate) fn wan(config: &PartialConfig, default: Options) -> Result<Options, S
         ..default
     };
     checked(options, "gossip_wan")
+}
+
+/// Returns the reconnect timeout that this agent advertises. Warns if the setting has no effect.
+pub(super) fn advertised_timeout(
+    config: &PartialConfig,
+    is_server: bool,
+    warnings: &mut Vec<String>,
+) -> Option<Duration> {
+    let timeout = config.advertise_reconnect_timeout?;
+    if is_server {
+        warnings
+            .push("advertise_reconnect_timeout has no effect on a server: autopilot removes dead servers".to_owned());
+        return None;
+    }
+    if timeout.is_zero() {
+        warnings.push("advertise_reconnect_timeout has no effect unless it is greater than 0s".to_owned());
+        return None;
+    }
+    if config.reconnect_timeout().is_ok_and(|limit| timeout > limit) {
+        warnings.push("advertise_reconnect_timeout has no effect beyond the servers' reconnect_timeout".to_owned());
+    }
+    Some(timeout)
 }
 
 /// Parses the allowed networks of both pools. Warns if they exclude the address that this agent advertises.

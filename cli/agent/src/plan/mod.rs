@@ -22,6 +22,7 @@ pub(crate) mod wan;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 use std::time::SystemTime;
 
 pub(crate) use addresses::Address;
@@ -69,6 +70,8 @@ pub(crate) struct Plan {
     pub(crate) allowed_hosts: Vec<String>,
     pub(crate) restrictions: Restrictions,
     pub(crate) networks: AllowedNetworks,
+    /// The time after its failure at which the cluster removes this client agent.
+    pub(crate) advertised_reconnect_timeout: Option<Duration>,
     /// The maximum size of a transaction's request body in bytes.
     pub(crate) txn_body_bytes: usize,
     /// The signals that make the agent leave the cluster, and how long it keeps serving afterwards.
@@ -176,6 +179,7 @@ impl Plan {
             allowed_hosts: config.http_allowed_hosts.iter().flatten().cloned().chain(own_names).collect(),
             restrictions: endpoints.restrictions,
             networks,
+            advertised_reconnect_timeout: gossip::advertised_timeout(&config, node.role.server, &mut warnings),
             txn_body_bytes,
             leaving,
             dns: endpoints.dns,

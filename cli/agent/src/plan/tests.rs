@@ -18,6 +18,17 @@ fn server() -> PartialConfig {
 }
 
 #[test]
+fn only_a_client_agent_advertises_a_reconnect_timeout() {
+    for (is_server, seconds, applies) in [(false, 10, true), (true, 10, false), (false, 0, false)] {
+        let advertise_reconnect_timeout = Some(Duration::from_secs(seconds));
+        let plan =
+            Plan::of(PartialConfig { server: Some(is_server), advertise_reconnect_timeout, ..server() }).unwrap();
+        assert_eq!(plan.advertised_reconnect_timeout.is_some(), applies);
+        assert_eq!(plan.warnings.iter().any(|warning| warning.contains("advertise_reconnect_timeout")), !applies);
+    }
+}
+
+#[test]
 fn dev_mode_needs_no_data_directory() {
     let plan = Plan::of(dev()).unwrap();
     assert!(plan.bootstraps && plan.data_dir.is_none() && plan.warnings.is_empty());

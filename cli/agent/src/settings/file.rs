@@ -12,9 +12,9 @@ pub(crate) const MAX_LISTED_KEYS: usize = 20;
 /// The keys that hold service and check definitions.
 const DEFINITIONS: [&str; 4] = ["check", "checks", "service", "services"];
 
-/// The sections that an earlier release ignored, and that guard nothing. A file that started that release must still
+/// The keys that an earlier release ignored, and that guard nothing. A file that started that release must still
 /// start the agent, so a mistake in them is only a warning.
-const ONCE_IGNORED: [&str; 1] = ["dns_config.soa"];
+const ONCE_IGNORED: [&str; 2] = ["dns_config.soa", "advertise_reconnect_timeout"];
 
 /// Parsed configuration file.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -81,8 +81,12 @@ impl ParsedFile {
         })
     }
 
-    /// Reads the valid settings of a section, and warns about the rest.
+    /// Reads a valid setting or the valid settings of a section, and warns about the rest.
     fn take_leniently(&mut self, section: &str, value: &Value) {
+        if !is_object(section) {
+            let problem = self.take(section, value).err();
+            return self.remarks.extend(problem.map(|why| format!("{why}; it is ignored")));
+        }
         let Some(settings) = value.as_object() else {
             let is_empty = value.is_null() || value.as_array().is_some_and(Vec::is_empty);
             self.remarks.extend((!is_empty).then(|| format!("{}; it is ignored", wrong(section, "an object", value))));
@@ -131,6 +135,14 @@ mod tests {
 
     fn read(object: &Value) -> Result<ParsedFile, String> {
         ParsedFile::of(object.as_object().unwrap())
+    }
+
+    #[test]
+    fn invalid_advertised_reconnect_timeout_only_warns() {
+        for value in [json!("soon"), json!(5), json!(true), json!({ "a": 1 })] {
+            let parsed = read(&json!({ "advertise_reconnect_timeout": value })).unwrap();
+            assert_eq!((parsed.config.advertise_reconnect_timeout, parsed.remarks.len()), (None, 1), "{value}");
+        }
     }
 
     #[test]

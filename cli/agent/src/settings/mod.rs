@@ -139,8 +139,8 @@ settings! {
         /// Runs this agent as a server, which stores the cluster's data. Otherwise it runs as a client agent, which
         /// forwards requests to the servers.
         server: bool = false, "-server";
-        /// Number of servers in a new cluster. No leader is elected until this many servers have joined. Set the same
-        /// number on all servers.
+        /// Number of servers in a new cluster. No leader is elected until this many servers have joined. One server with
+        /// the number is enough, but different numbers are an error.
         bootstrap_expect: u32 = 0, "-bootstrap-expect=<number>";
         /// Creates a new cluster with this server as its only server. Never set this on more than one server of a
         /// cluster.
@@ -474,6 +474,9 @@ settings! {
         serf_lan_allowed_cidrs: Vec<String>, default "all addresses", "-serf-lan-allowed-cidrs=<network>";
         /// Time after which a failed agent is removed from the member list.
         reconnect_timeout: Duration = 72 * HOUR, in 8 * HOUR..;
+        /// Shorter `reconnect_timeout` that the cluster applies to this client agent. On a server, or with an invalid
+        /// value, the setting only causes a warning.
+        advertise_reconnect_timeout: Duration;
         /// Interval at which the agent probes another member to check that it is alive.
         lan_probe_interval as "gossip_lan.probe_interval": Duration = Duration::from_secs(1), in ABOVE_ZERO;
         /// Timeout for the response to a probe. It must not exceed `gossip_lan.probe_interval`.

@@ -82,9 +82,6 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("use advertise_addr and advertise_addr_wan instead", &[
         "advertise_addr_ipv4", "advertise_addr_ipv6", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6", "tagged_addresses",
     ], &[]),
-    because("each agent uses its own reconnect_timeout to decide when to remove a failed member", &[
-        "advertise_reconnect_timeout",
-    ], &[]),
     because("node IDs are always random unless node_id is set", &["disable_host_node_id"], &["disable-host-node-id"]),
     because("each request specifies its own wait time and acceptable staleness", &[
         "default_query_time", "discovery_max_stale", "http_config.use_cache", "max_query_time",

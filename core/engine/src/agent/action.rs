@@ -3,7 +3,7 @@
 
 use super::calls::tokens::Question;
 use crate::api::{Call, Reply};
-use crate::gossip::{Member, TimedEvent};
+use crate::gossip::{Member, Name, TimedEvent};
 use crate::id::{PeerId, Ticket};
 use crate::identity::LogId;
 use crate::raft::Configuration;
@@ -34,6 +34,14 @@ pub(super) enum Action {
     Bootstrap(Configuration, Option<LogId>),
     /// Transfers leadership to the most up-to-date voter, unless a transfer is already in progress.
     TransferLeadership,
+    /// Transfers leadership to this voter, unless a transfer is already in progress.
+    TransferLeadershipTo(PeerId),
+    /// Reports that this agent has begun to leave, and can no longer stay.
+    LeaveBegun,
+    /// Removes an ephemeral agent, whose failure this leader has confirmed, from all member lists.
+    Prune(Name),
+    /// Reports that this ephemeral agent is back in the pool, and that its node may have been removed.
+    Readmitted,
     /// Acknowledges to the leader that all snapshot chunks before `next` are durable.
     AcknowledgeChunks { leader: PeerId, transfer: u64, next: u32, missing: Option<u32> },
 }

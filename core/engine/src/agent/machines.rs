@@ -35,13 +35,19 @@ impl Agent {
                 Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),
                 Action::MemberReaped(member) => self.leadership.note_member(&self.cx, &member, true),
                 Action::RemoteServersLost(gone) => self.reroute(|attempt| gone.contains(&attempt.to)),
-                Action::LogReplaced => self.services.registrations.handle_restore(self.cx.now),
+                Action::LogReplaced | Action::Readmitted => self.services.registrations.handle_restore(self.cx.now),
                 Action::Deliver(event) => self.deliver_event(event),
                 Action::Bootstrap(configuration, log) => self.begin_founding(configuration, log),
-                Action::TransferLeadership if self.raft.is_transferring() => {}
+                Action::TransferLeadership | Action::TransferLeadershipTo(_) if self.raft.is_transferring() => {}
                 Action::TransferLeadership => {
                     self.raft.transfer_leadership(None);
                 }
+                Action::TransferLeadershipTo(id) => {
+                    self.raft.transfer_leadership(Some(id));
+                }
+                // The leader will remove this node from the catalog, and no registration may arrive after that.
+                Action::LeaveBegun => self.cancel_internal_calls(|call| matches!(call, InternalCall::Registrations(_))),
+                Action::Prune(name) => self.membership.prune(&mut self.cx, &RaftView::new(&self.raft), &name),
                 Action::AcknowledgeChunks { leader, transfer, next, missing } => {
                     self.raft.acknowledge_pieces(leader, transfer, next, missing);
                 }
@@ -137,8 +143,10 @@ impl Agent {
             self.propose_command(&command);
         }
         let raft = RaftView::new(&self.raft);
-        if let Some(change) = self.leadership.poll_change(&mut self.cx, &raft, &self.store, self.membership.view()) {
-            let event = leadership::event_of(change, &raft, self.membership.view());
+        let successors = self.membership.successors();
+        let pool = self.membership.view();
+        if let Some(change) = self.leadership.poll_change(&mut self.cx, &raft, &self.store, pool, successors) {
+            let event = leadership::event_of(change, &raft, pool);
             // A rejected change stays due and is retried later.
             if let (Ok(_), Some(event)) = (self.correct_members(change), event) {
                 self.cx.notify(Notice::Servers(event));

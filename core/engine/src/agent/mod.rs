@@ -280,6 +280,7 @@ impl Agent {
         agent.access.restore(&mut agent.cx, &recovered.files);
         agent.calls.replica_lag.restore(&mut agent.cx, &recovered.files);
         agent.membership.allow_networks(networks);
+        agent.membership.set_must_rejoin(recovered.must_rejoin);
         agent.membership.show_syncing(&mut agent.cx, agent.services.registrations.advertises_syncing());
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
         if recovered.files.contains_key(bootstrap::FILE) {
@@ -321,6 +322,11 @@ impl Agent {
                 self.cx.now = self.cx.now.max(now);
                 self.set_reply_budget(settings.memory_limit);
                 self.configure_quota(settings);
+                self.dispatch(now, Input::Timeout, None);
+            }
+            Incoming::ReconnectTimeout(timeout) => {
+                self.cx.now = self.cx.now.max(now);
+                self.membership.advertise_reconnect_timeout(&self.cx, timeout);
                 self.dispatch(now, Input::Timeout, None);
             }
             Incoming::Drain => {

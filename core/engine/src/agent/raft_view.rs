@@ -15,6 +15,8 @@ pub(super) struct RaftView<'a> {
     pub(super) leader: Option<PeerId>,
     /// The latest configuration, committed or not.
     pub(super) members: &'a Arc<Configuration>,
+    /// The index of that configuration's entry.
+    pub(super) members_index: Index,
     /// The replication progress of each follower, or `None` if this server is not the leader.
     pub(super) followers: Option<&'a BTreeMap<PeerId, Progress>>,
     pub(super) last_index: Index,
@@ -41,6 +43,7 @@ impl<'a> RaftView<'a> {
             term: status.term,
             leader: raft.leader(),
             members: raft.members(),
+            members_index: raft.membership().latest_index(),
             followers: if let Role::Leader(leader) = raft.role() { Some(&leader.progress) } else { None },
             last_index: status.last.index,
             commit: status.commit,

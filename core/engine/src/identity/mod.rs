@@ -139,6 +139,18 @@ pub enum Event {
          server {1}. Check that the firewalls admit UDP and TCP to {0}"
     )]
     GossipBlocked(SocketAddr, String),
+    /// The named server was prepared with a snapshot, but no server with that snapshot may propose a cluster.
+    #[error(
+        "not bootstrapping, because server {0} has a snapshot, but no server with that snapshot can found the cluster. \
+         Restart all servers with the same -bootstrap-expect"
+    )]
+    SnapshotWithoutProposer(String),
+    /// This server has declined to found a cluster, because its disk shows that one exists.
+    #[error(
+        "not bootstrapping, because this server's data directory holds a lost log or Consul's data. Join the existing \
+         cluster, or prepare this server with `lictor snapshot bootstrap`. To start empty, use another data directory"
+    )]
+    DeclinesBootstrap,
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).

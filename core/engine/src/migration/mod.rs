@@ -182,6 +182,8 @@ pub struct Takeover {
     network_runs: BTreeMap<String, Option<CheckRun>>,
     /// Consul's raft file, if this server would bootstrap an empty cluster unless it has a log of its own.
     abandoned: Option<&'static str>,
+    /// Whether this server has Consul's raft files.
+    was_consul_server: bool,
 }
 
 impl Takeover {
@@ -193,7 +195,8 @@ impl Takeover {
         let listing = Listing::of(files).map_err(|error| Refusal::Listing(error.to_string()))?;
         let bootstraps = config.server && (config.bootstrap.is_some() || config.gossip.bootstrap_expect > 0);
         let abandoned = listing.consul_raft().filter(|_| bootstraps);
-        let mut takeover = Self { abandoned, ..Self::default() };
+        let was_consul_server = config.server && listing.consul_raft().is_some();
+        let mut takeover = Self { abandoned, was_consul_server, ..Self::default() };
         if listing.has(BOOTSTRAP_RUN) {
             if !listing.has(bootstrap::FILE) {
                 takeover.ops.push(FileOp::Remove { file: BOOTSTRAP_RUN.to_owned() });
@@ -234,6 +237,12 @@ impl Takeover {
             Some(file) if recovered.is_empty() && !recovered.must_rejoin => Err(Refusal::EmptyCluster(file)),
             _ => Ok(()),
         }
+    }
+
+    /// Keeps a server without `bootstrap_expect` from helping to found an empty cluster next to Consul's raft files. Call
+    /// this after [`check`](Self::check), which refuses a server with that setting.
+    pub fn restrict(&self, recovered: &mut Recovered) {
+        recovered.must_rejoin |= self.was_consul_server && recovered.is_empty();
     }
 
     fn import<F: Files<Error: Display>>(

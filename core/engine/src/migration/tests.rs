@@ -171,6 +171,15 @@ fn empty_cluster_is_refused_next_to_consuls_raft_files() {
 }
 
 #[test]
+fn server_without_a_value_only_joins_next_to_consuls_raft_files() {
+    for (mut directory, must_rejoin) in [(consul().with(RAFT[0], ""), true), (consul(), false)] {
+        let mut recovered = Recovered::default();
+        directory.start(&config()).unwrap().restrict(&mut recovered);
+        assert_eq!(recovered.must_rejoin, must_rejoin);
+    }
+}
+
+#[test]
 fn mesh_services_and_other_namespaces_are_skipped() {
     let mut directory = consul()
         .with("services/02", json!({"Service": {"ID": "p", "Service": "p", "Kind": "connect-proxy"}}))

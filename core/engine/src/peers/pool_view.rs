@@ -31,6 +31,8 @@ pub(crate) struct PoolView {
     pub(crate) protocols: Arc<BTreeMap<PeerId, Protocol>>,
     /// The number of live servers of this agent's cluster.
     pub(crate) live_servers: usize,
+    /// The intended number of servers: this server's `bootstrap_expect`, or else that of the others. It is 0 if unknown.
+    pub(crate) expected_servers: u32,
     /// Statistics of the LAN pool.
     pub(crate) lan: Section,
     /// Statistics of the WAN pool, or `None` on a client agent.

@@ -7,6 +7,7 @@ use uuid::Uuid;
 use crate::gossip::{Gossip, Member, Name, Status, Tags};
 use crate::id::PeerId;
 use crate::protocol::{PROTOCOL_TAG, Protocol};
+use crate::time::Duration;
 
 /// The name of the tag that holds an agent's role.
 pub const ROLE: &str = "role";
@@ -15,6 +16,9 @@ pub const ROLE_OF_SERVERS: &str = "consul";
 
 /// The name of the tag that holds a server's memory limit in bytes.
 pub(crate) const MEMORY_TAG: &str = "lictor_mem";
+
+/// The name of the tag that holds a client agent's `advertise_reconnect_timeout`, as in Consul.
+pub(crate) const RECONNECT_TIMEOUT_TAG: &str = "rc_tm";
 
 /// A server, as described by its gossip tags. [`Config::identity`](crate::config::Config::identity) writes these tags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +55,12 @@ pub fn protocol_of(member: &Member) -> Protocol {
 /// Returns the memory limit that a server advertises, in bytes.
 pub(crate) fn memory_limit_of(member: &Member) -> Option<u64> {
     member.tags.get(MEMORY_TAG)?.parse().ok()
+}
+
+/// Returns the reconnect timeout that a client agent advertises. Ignores a server's tag, which could cost a vote.
+pub(crate) fn reconnect_timeout_of(member: &Member) -> Option<Duration> {
+    let text = member.tags.get(RECONNECT_TIMEOUT_TAG).filter(|_| !is_server(member))?;
+    crate::duration::parse_positive(text).flatten()
 }
 
 /// Returns the major and minor version of a member's binary, or `None` if the member does not advertise them.

@@ -7,6 +7,7 @@ use lictor_core::gossip::member::{Intent, IntentKind};
 use lictor_core::gossip::message::Message;
 use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::io::ServerEvent;
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, BootstrapMessage};
 use lictor_core::time::Duration;
@@ -73,6 +74,10 @@ pub(super) fn obstacles(rng: &mut Rng) -> CheckOutcome {
         }
         1 => {
             third.gossip.bootstrap_expect = *rng.pick(&[0, 2, 4]);
+            if third.gossip.bootstrap_expect == 0 {
+                // Only an earlier release needs a value to take part.
+                third.protocol = Protocol::V12;
+            }
             Some(ServerEvent::ExpectMismatch { name, expects: third.gossip.bootstrap_expect, we: 3 })
         }
         2 => {
@@ -162,7 +167,7 @@ pub(super) fn proposer(rng: &mut Rng) -> CheckOutcome {
 /// Checks that an agent keeps its bootstrap promise. After accepting one proposal, the agent must accept no competing
 /// proposal until it is released from the promise.
 pub(super) fn promiser(rng: &mut Rng) -> CheckOutcome {
-    let config = expecting(US, 3);
+    let config = expecting(US, *rng.pick(&[0, 3]));
     let mut cluster = Cluster::single(&config, rng);
     let meet = |cluster: &mut Cluster| [2, 3].into_iter().for_each(|number| announce(cluster, &expecting(number, 3)));
     let propose = |number, servers: &[usize]| Proposed { number, configuration: voters(servers) };

@@ -1,6 +1,9 @@
 //! Checks the duration of a graceful leave.
 
 use lictor_core::api::{Error, agent};
+use lictor_core::gossip::member::{Intent, IntentKind};
+use lictor_core::gossip::message::Message;
+use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::io::Notice;
 use lictor_core::rng::Rng;
 
@@ -24,6 +27,12 @@ pub(super) fn duration(rng: &mut Rng) -> CheckOutcome {
         cluster.gossip(11, true, &[peers::alive(peers::wan_identity(11, "dc2"), 1)]);
     }
     cluster.run(secs(3));
+    if has_raft_peer {
+        // The last voter would stay for a live non-voter that never catches up.
+        let intent = Intent { time: LamportTime(1), kind: IntentKind::Leave, incarnation: Incarnation(1) };
+        cluster.gossip(10, false, &[Message::Intent { name: "n10".into(), intent }]);
+        cluster.run(secs(3));
+    }
     let began = cluster.now;
     same!(RULE, cluster.try_call(US, agent::Request::Leave), None, "the early reply to a leave");
     let join = agent::Request::Join { addresses: Vec::new(), wan: rng.one_in(2) };

@@ -4,6 +4,7 @@
 //! | rule | guarantee |
 //! |---|---|
 //! | `casualty/node-fails` | The node of a dead agent fails within 45 s. By the model, that ends its `serfHealth` sessions. |
+//! | `casualty/node-removed` | A dead agent with `advertise_reconnect_timeout` is removed within 25 s of that timeout. |
 //! | `casualty/session-ends` | The `serfHealth` sessions of a replaced machine end within 45 s, and within 3 s of the change of its node's ID. |
 //! | `casualty/service-leaves` | An instance leaves discovery within 3 s of a failed check, or within 45 s of a fault between its agent and the servers. |
 //! | `casualty/service-returns` | A check that passes again reaches the catalog in the same time. |
@@ -11,6 +12,7 @@
 //!
 //! [`leader_timers`](super::leader_timers) checks that a session with a TTL ends within twice that time.
 
+mod ephemeral;
 mod instances;
 mod machines;
 mod quorum;
@@ -32,6 +34,7 @@ use crate::event_log::text::span;
 use crate::fault::fleet::is_planned;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use ephemeral::Ephemeral;
 use instances::Instances;
 use machines::Machines;
 use quorum::Quorum;
@@ -61,6 +64,7 @@ pub(crate) struct Casualties {
     quorum: Option<Quorum>,
     /// The last time at which a client wrote to each node, by lowercase name.
     written: BTreeMap<String, Instant>,
+    ephemeral: Ephemeral,
     machines: Machines,
     instances: Instances,
 }
@@ -146,6 +150,7 @@ impl Checker for Casualties {
         let Some(quorum) = &self.quorum else { return Ok(()) };
         let Some(leader) = world.agent(quorum.leader) else { return Ok(()) };
         let sample = Sample { world, quorum, leader, previous, written: &self.written };
+        self.ephemeral.check(&sample)?;
         self.machines.check(&sample)?;
         self.instances.check(&sample)
     }

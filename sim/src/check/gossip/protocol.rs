@@ -140,7 +140,8 @@ impl Checker for Protocol {
         if let Notice::Pool(event @ (PoolEvent::Left { name: member, .. } | PoolEvent::Reaped { name: member })) =
             notice
         {
-            let retention = world.hosts[host].config.gossip.options.reconnect_timeout;
+            let configured = world.hosts[host].config.gossip.options.reconnect_timeout;
+            let retention = world.fleet.ephemeral.get(member).copied().unwrap_or(configured);
             let may_be_old = u128::from(world.now().as_nanos()) > retention.as_nanos() / 2;
             require!(
                 self.departed.contains(&member.as_str().into()) || may_be_old,

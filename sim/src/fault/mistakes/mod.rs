@@ -75,7 +75,7 @@ pub(super) fn when_healthy<M: Fault + 'static>(
 }
 
 /// Schedules the operator's next step. The step is skipped if all faults have ended by then.
-fn later(
+pub(super) fn later(
     world: &mut World,
     after: Duration,
     name: &str,

@@ -28,6 +28,7 @@ mod reloads;
 mod restarts;
 mod restores;
 mod revocation;
+mod scaling;
 mod sessions;
 mod upgrade;
 mod verdicts;

@@ -168,7 +168,14 @@ impl Autopilot {
                 .is_some_and(|seen| seen.healthy && now.since(seen.since) >= settings.server_stabilization_time)
         };
         let waiting = members.servers.keys().find(|id| !members.is_voter(**id) && is_stable(id)).copied();
-        due(members, &conditions, waiting, config.gossip.bootstrap_expect as usize)
+        due(members, &conditions, waiting, cx.pool_view.expected_servers as usize)
+    }
+
+    /// Returns the healthy candidate with the longest log. The successor of the last voter skips the stabilization time.
+    pub(super) fn best_successor(&self, candidates: &[PeerId], cx: &AutopilotContext<'_>) -> Option<PeerId> {
+        let conditions = candidates.iter().map(|id| (*id, self.condition(*id, cx)));
+        let healthy = conditions.filter(|(_, condition)| condition.problem.is_none());
+        healthy.max_by_key(|(_, condition)| condition.last).map(|(id, _)| id)
     }
 
     /// Returns the health of the servers. `term_at` returns the term of a log entry.

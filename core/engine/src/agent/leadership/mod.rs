@@ -7,6 +7,7 @@ mod autopilot;
 mod bootstrap_tokens;
 mod commit_monitor;
 mod coordinates;
+mod ephemeral_nodes;
 mod first_settings;
 mod history;
 mod key_expiry;
@@ -46,6 +47,7 @@ use upgrade::Upgrade;
 use verdicts::PingContext;
 
 use super::context::Context;
+use crate::agent::action::Action;
 use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::api::acl::Replication;
@@ -235,12 +237,14 @@ impl Leadership {
     }
 
     /// Returns the membership change that autopilot wants to make, if any. Also reports servers whose build is too old.
+    /// `successors` are the non-voters of which one must be promoted, because all voters are leaving.
     pub(super) fn poll_change(
         &mut self,
         cx: &mut Context,
         raft: &RaftView<'_>,
         store: &Store,
         pool_view: &PoolView,
+        successors: &[PeerId],
     ) -> Option<Change> {
         let tasks = self.tasks.as_mut()?;
         while let Some((id, knows)) = tasks.upgrade.poll_too_old() {
@@ -249,7 +253,9 @@ impl Leadership {
         }
         let (now, config, settings) = (cx.now, &*cx.config, store.autopilot());
         let commits = &tasks.commits;
-        tasks.autopilot.poll_change(&AutopilotContext { now, config, raft, settings, pool_view, commits })
+        let cx = AutopilotContext { now, config, raft, settings, pool_view, commits };
+        let due = tasks.autopilot.poll_change(&cx);
+        tasks.autopilot.best_successor(successors, &cx).map(Change::Promote).or(due)
     }
 
     /// Returns the proposals that reconcile the raft configuration and the catalog with the gossip pool. All committed
@@ -282,6 +288,9 @@ impl Leadership {
                     cx.notify(Notice::Servers(ServerEvent::TooOld { name, knows, needed }));
                 }
             }
+        }
+        for name in tasks.reconcile.ephemeral.take_removed() {
+            cx.act(Action::Prune(name));
         }
         proposals
     }

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::ephemeral_nodes::EphemeralNodes;
 use super::node_ids::has_id_of_other_member;
 use super::takeovers::{Decision, TakeoverContext, Takeovers, awaits_rival};
 use super::verdicts::{PingContext, Verdicts};
@@ -105,6 +106,7 @@ pub(super) struct Reconcile {
     /// The index of the last snapshot restore that this task has seen. A restore replaces the catalog, so all members
     /// must then be reconciled again.
     restored_at: Option<Index>,
+    pub(super) ephemeral: EphemeralNodes,
     pub(super) verdicts: Verdicts,
     takeovers: Takeovers,
 }
@@ -143,6 +145,7 @@ impl Reconcile {
             reaped: BTreeMap::new(),
             reported: BTreeSet::new(),
             restored_at: None,
+            ephemeral: EphemeralNodes::default(),
             verdicts: Verdicts::default(),
             takeovers: Takeovers::default(),
         }
@@ -179,7 +182,8 @@ impl Reconcile {
     }
 
     pub(super) fn poll_timeout(&self) -> Instant {
-        self.verdicts.poll_timeout().map_or(self.next_full, |due| due.min(self.next_full))
+        let due = Instant::earlier(self.verdicts.poll_timeout(), self.ephemeral.poll_timeout());
+        due.map_or(self.next_full, |due| due.min(self.next_full))
     }
 
     /// Pings the members whose failure is not in the catalog yet, and schedules the correction of confirmed failures.
@@ -201,6 +205,7 @@ impl Reconcile {
     /// Returns the corrections that are due.
     pub(super) fn poll(&mut self, now: Instant, cx: ReconcileContext<'_>) -> Vec<Correction> {
         let ReconcileContext { raft, store, .. } = cx;
+        self.due.extend(std::iter::from_fn(|| self.ephemeral.pop_due(now)));
         // Wait if the store may still lack entries from earlier leaders or from the previous pass.
         if !raft.is_caught_up || store.index() < self.proposed {
             if self.next_full <= now {
@@ -230,7 +235,10 @@ impl Reconcile {
         }
         let mut changes = false;
         for name in std::mem::take(&mut self.due) {
-            let command = self.command(now, &name, cx);
+            let command = match self.ephemeral.expired(now, &name, cx.gossip, store) {
+                Some(member) => self.command_for_expired(now, member, cx),
+                None => self.command(now, &name, cx),
+            };
             if command.is_none() {
                 self.tried.remove(&name);
             }
@@ -361,6 +369,22 @@ impl Reconcile {
             self.verdicts.forget(name);
         }
         command.filter(|_| self.verdicts.confirm(now, &unseen.name, self.unseen_grace))
+    }
+
+    /// Returns the command that removes the node of an expired ephemeral agent, once new pings confirm its failure.
+    fn command_for_expired(&mut self, now: Instant, member: &Member, cx: ReconcileContext<'_>) -> Option<Command> {
+        let is_outdated = self.takeovers.is_outdated(member, cx.for_takeovers(now));
+        let grace = if is_outdated { NEWCOMER_GRACE } else { Duration::ZERO };
+        if !self.verdicts.confirm(now, &member.name, grace) {
+            return None;
+        }
+
+        let name = member.name.as_str();
+        let command = deregister(cx.store, name, member.tags.get("id")).filter(|_| !has_namesake(name, cx.gossip));
+        if command.is_none() {
+            self.ephemeral.note_removed(member);
+        }
+        command
     }
 
     /// Returns the raft membership change that a gossip member requires, if any.

@@ -21,6 +21,25 @@
 //! A server with a [bootstrap file](crate::recovery::bootstrap) advertises its snapshot in gossip. If there are such
 //! servers, the one with the lowest ID proposes, and only if their snapshots are the same. They decline the proposal of
 //! any server that lacks their snapshot, because that server may not have seen their tags yet.
+//!
+//! # Servers without a value
+//!
+//! A *passive* server has no `bootstrap_expect`. It may promise, but never proposes, so "the lowest ID" above refers to
+//! the servers with a value. Passive servers form no cluster that they would not form with the proposer's value:
+//!
+//! 1. **The same members qualify.** The proposer needs its full count. A passive server checks that count again, and
+//!    declines if it sees a second value. All other conditions for a promise are the same.
+//! 2. **The choice of the proposer affects only progress.** Every member, in either role, is blank, is bound to one
+//!    proposal, and sees no server outside that proposal. These conditions alone keep two clusters apart.
+//! 3. **A server that would not take part with a value does not take part without one.** A server that has lost its
+//!    log, or has Consul's raft files and no snapshot, looks passive in gossip. It declines like a member of a cluster.
+//!    A server with `-bootstrap` also declines, although it is blank while it writes its first snapshot.
+//! 4. **No snapshot is dropped.** A passive server with a snapshot promises only to a proposer with the same snapshot.
+//!    If no such proposer exists, the servers with a value report that and wait.
+//! 5. **Earlier releases only refuse more.** Before protocol 13, a passive server never promises, and no server proposes
+//!    while it sees a passive one. A newer proposer reports the first case, and takes over in the second.
+//!
+//! With or without values, a full count of blank servers that sees no other server founds a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -48,6 +67,9 @@ use crate::time::Instant;
 /// The gossip tag that names the snapshot in a server's bootstrap file.
 pub(super) const SNAPSHOT_TAG: &str = "snapshot";
 
+/// The protocol of the first release that bootstraps with passive servers.
+const PASSIVE_SINCE: Protocol = Protocol::V13;
+
 /// One server's state in the bootstrap protocol.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrapper {
@@ -55,8 +77,12 @@ pub(super) struct Bootstrapper {
     proposal: Option<Proposal>,
     /// This server's promise to another proposer.
     promise: Option<Promise>,
-    /// The servers that belong or once belonged to a cluster.
-    settled: BTreeSet<PeerId>,
+    /// The servers that belong or once belonged to a cluster, and whether each had a value or a snapshot when it declined.
+    settled: BTreeMap<PeerId, bool>,
+    /// Whether this server's disk shows that a cluster exists, although its log is blank.
+    pub(super) must_rejoin: bool,
+    /// Whether this server has reported that it declines for that reason.
+    has_reported_rejoin: bool,
     /// The time of the next resend.
     next: Option<Instant>,
     /// The last reported reason for not bootstrapping.
@@ -116,8 +142,37 @@ impl BootstrapContext<'_> {
         self.gossip.member(server.name.as_str())?.tags.get(SNAPSHOT_TAG)
     }
 
-    /// Returns the lowest ID among the servers that have a snapshot. Fails unless all servers can start from it.
-    fn first_with_snapshot(&self) -> Result<Option<PeerId>, Wait> {
+    /// Returns whether the operator has given a server a value or a snapshot.
+    fn is_prepared(&self, server: &ServerInfo) -> bool {
+        server.expect > 0 || self.snapshot_of(server).is_some()
+    }
+
+    /// Returns the server that should propose. Fails if a server has a snapshot from which the cluster cannot start.
+    fn proposer(&self) -> Result<Option<PeerId>, Wait> {
+        let present = || self.servers().filter(|server| server.status != Status::Left);
+        let has_passive = present().any(|server| server.expect == 0);
+        let may_propose = |server: &ServerInfo| server.expect > 0 && (!has_passive || server.protocol >= PASSIVE_SINCE);
+        let candidates = present().filter(may_propose);
+        let Some(holder) = self.first_with_snapshot()? else { return Ok(candidates.map(|server| server.id).min()) };
+
+        let first = candidates.filter(|server| self.snapshot_of(server).is_some()).map(|server| server.id).min();
+        first.map(Some).ok_or_else(|| Wait::Warn(Event::SnapshotWithoutProposer(holder.name.to_string())))
+    }
+
+    /// Returns the number of servers that a proposal must have, or `None` if this server takes part in no bootstrap.
+    fn required_count(&self, proposer: &ServerInfo, present: &[ServerInfo]) -> Option<u32> {
+        let config = &self.agent.config;
+        if config.gossip.bootstrap_expect > 0 {
+            return Some(config.gossip.bootstrap_expect);
+        }
+
+        let is_passive = config.server && config.bootstrap.is_none() && config.protocol >= PASSIVE_SINCE;
+        let agrees = |server: &ServerInfo| !server.bootstrap && [0, proposer.expect].contains(&server.expect);
+        (is_passive && proposer.expect > 0 && present.iter().all(agrees)).then_some(proposer.expect)
+    }
+
+    /// Returns the server with the lowest ID that has a snapshot. Fails unless all servers can start from that snapshot.
+    fn first_with_snapshot(&self) -> Result<Option<ServerInfo>, Wait> {
         let present = || self.servers().filter(|server| server.status != Status::Left);
         let prepared = || present().filter_map(|server| Some((self.snapshot_of(&server)?, server)));
         let Some(first) = prepared().min_by_key(|(_, server)| server.id) else { return Ok(None) };
@@ -131,7 +186,7 @@ impl BootstrapContext<'_> {
             Some(old) => {
                 Err(Wait::Report(ServerEvent::TooOld { name: old.name.to_string(), knows: old.protocol, needed }))
             }
-            None => Ok(Some(first.1.id)),
+            None => Ok(Some(first.1)),
         }
     }
 
@@ -217,10 +272,11 @@ impl Bootstrapper {
             if server.bootstrap {
                 return Err(Wait::Report(ServerEvent::BootstrapsAlone { name }));
             }
-            if server.expect != expect {
+            let is_passive = server.expect == 0 && server.protocol.min(config.protocol) >= PASSIVE_SINCE;
+            if server.expect != expect && !is_passive {
                 return Err(Wait::Report(ServerEvent::ExpectMismatch { name, expects: server.expect, we: expect }));
             }
-            if self.settled.contains(&server.id) {
+            if self.settled.contains_key(&server.id) {
                 return Err(Wait::Report(ServerEvent::AlreadyInCluster { name }));
             }
             if server.status == Status::Failed {
@@ -246,14 +302,16 @@ impl Bootstrapper {
             let (found, names) = (members.len(), names.join(", "));
             return Err(Wait::Report(ServerEvent::WaitingForOthers { found, expects: expect, names }));
         }
-        let is_proposer = cx.first_with_snapshot()?.or_else(|| members.keys().next().copied()) == Some(config.id);
+        let is_proposer = cx.proposer()? == Some(config.id);
         if is_proposer { Ok(Configuration::new(members)) } else { Err(Wait::Quietly) }
     }
 
     /// Creates, replaces or withdraws this server's proposal, based on the current pool.
     fn reconsider(&mut self, cx: &mut BootstrapContext<'_>) {
-        let present: BTreeSet<PeerId> = cx.servers().map(|server| server.id).collect();
-        self.settled.retain(|id| present.contains(id));
+        // A server that had to rejoin is asked again once the operator has prepared it for a new cluster.
+        self.settled.retain(|id, was_prepared| {
+            cx.servers().any(|server| server.id == *id && (*was_prepared || !cx.is_prepared(&server)))
+        });
         match self.first_members(cx) {
             Ok(configuration) => {
                 self.reported = None;
@@ -351,7 +409,7 @@ impl Bootstrapper {
             },
             BootstrapMessage::Declined { number, settled } => {
                 if settled && self.proposal.as_ref().is_some_and(|proposal| proposal.number == number) {
-                    self.settled.insert(from);
+                    self.settled.insert(from, cx.servers().any(|server| server.id == from && cx.is_prepared(&server)));
                     self.reconsider(cx);
                 }
             }
@@ -372,7 +430,11 @@ impl Bootstrapper {
         number: u64,
         configuration: &Configuration,
     ) {
-        let settled = !cx.raft.is_blank;
+        if self.must_rejoin && cx.raft.is_blank && !std::mem::replace(&mut self.has_reported_rejoin, true) {
+            cx.agent.warn(Event::DeclinesBootstrap);
+        }
+
+        let settled = !cx.raft.is_blank || self.must_rejoin;
         let Some(name) = self.acceptable(cx, from, configuration).filter(|_| !settled) else {
             return cx.send_to(from, address, BootstrapMessage::Declined { number, settled });
         };
@@ -397,21 +459,18 @@ impl Bootstrapper {
     /// proposing server.
     fn acceptable(&self, cx: &BootstrapContext<'_>, proposer: PeerId, configuration: &Configuration) -> Option<String> {
         let config = &cx.agent.config;
-        let expect = usize::try_from(config.gossip.bootstrap_expect).unwrap_or(usize::MAX);
         let is_free =
             self.proposal.is_none() && self.promise.as_ref().is_none_or(|promise| promise.proposer == proposer);
-        let fits = expect > 0
-            && configuration.voter_count() >= expect
-            && configuration.is_voter(proposer)
-            && configuration.is_voter(config.id);
+        let fits = configuration.is_voter(proposer) && configuration.is_voter(config.id);
         if !is_free || !fits {
             return None;
         }
         let here: Vec<ServerInfo> = cx.servers().filter(|server| server.status != Status::Left).collect();
         let all = here.iter().all(|server| configuration.is_voter(server.id));
-        let proposer = here.into_iter().find(|server| all && server.id == proposer)?;
-        let has_snapshot = self.snapshot.is_none_or(|own| cx.snapshot_of(&proposer) == Some(&own.to_string()));
-        has_snapshot.then(|| proposer.name.to_string())
+        let proposer = here.iter().find(|server| all && server.id == proposer)?;
+        let are_enough = configuration.voter_count() >= usize::try_from(cx.required_count(proposer, &here)?).ok()?;
+        let has_snapshot = self.snapshot.is_none_or(|own| cx.snapshot_of(proposer) == Some(&own.to_string()));
+        (are_enough && has_snapshot).then(|| proposer.name.to_string())
     }
 
     /// Handles the result of writing this server's bootstrap promise to disk. If the write succeeded, sends the promise
@@ -460,6 +519,8 @@ fn others(configuration: &Configuration, us: PeerId) -> Vec<(PeerId, SocketAddr)
 mod tests {
     use super::*;
     use crate::agent::tests::driver::{Driver, config};
+    use crate::config::Config;
+    use crate::gossip::Transmit;
     use crate::id::Round;
     use crate::io::Input;
     use crate::raft::MessageKind;
@@ -481,6 +542,26 @@ mod tests {
         server.input(Input::Timeout);
 
         assert_eq!(server.agent.membership.bootstrapper.poll_timeout(), None, "it would be woken without end");
+    }
+
+    #[test]
+    fn passive_server_promises_only_to_a_full_count_and_never_after_a_lost_log() {
+        for (expect, must_rejoin, promises) in
+            [(2, false, true), (3, false, false), (0, false, false), (2, true, false)]
+        {
+            let own = config(0);
+            let mut proposer = Config::new(PeerId::numbered(2), "n2", "10.0.0.2:8300".parse().unwrap());
+            proposer.gossip.bootstrap_expect = expect;
+            let configuration = Configuration::new([(own.id, own.address), (proposer.id, proposer.address)]);
+            let mut pool = crate::agent::membership::gossip(&proposer, Rng::seeded(1), Instant::ZERO);
+            pool.join(Instant::ZERO, [own.gossip.address]);
+            let Some(Transmit::Stream { bytes, .. }) = pool.poll_transmit() else { panic!("a join uses a stream") };
+
+            let mut server = Driver::start(own, Recovered { must_rejoin, ..Recovered::default() });
+            server.input(Input::Stream { from: proposer.gossip.address, bytes });
+            server.hear(2, Body::Bootstrap(BootstrapMessage::Proposed { number: 7, configuration }));
+            assert_eq!(server.agent.membership.promised_log().is_some(), promises, "{expect}, {must_rejoin}");
+        }
     }
 
     #[test]

@@ -37,8 +37,8 @@ use crate::gossip::{Gossip, Identity, Tags};
 use crate::id::PeerId;
 use crate::identity::{Cluster, LOG_ID_TAG, SnapshotId};
 use crate::io::PoolEvent;
-use crate::peers::server_info::MEMORY_TAG;
 use crate::peers::server_info::ServerInfo;
+use crate::peers::server_info::{MEMORY_TAG, RECONNECT_TIMEOUT_TAG};
 use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::services::registrations::SYNCING_TAG;
@@ -299,6 +299,9 @@ impl Membership {
         }
         if self.is_syncing {
             add_tag_if_it_fits(&mut identity, SYNCING_TAG, "1".to_owned());
+        }
+        if let Some(ephemeral) = &self.ephemeral {
+            add_tag_if_it_fits(&mut identity, RECONNECT_TIMEOUT_TAG, crate::duration::format(ephemeral.timeout));
         }
         if let Some(bytes) = self.memory_limit {
             add_tag_if_it_fits(&mut identity, MEMORY_TAG, bytes.to_string());

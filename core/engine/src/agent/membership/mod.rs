@@ -6,6 +6,8 @@
 //! | `join.rs` | joining other agents, at a client's request or through `retry_join` |
 //! | `rejoin.rs` | rejoining the members that were known before a restart |
 //! | `leave.rs` | leaving the cluster gracefully |
+//! | `succession.rs` | finding a successor before the last voter leaves |
+//! | `ephemeral.rs` | client agents that are removed soon after they fail |
 //! | `leaving_members.rs` | detecting members that started to leave but stayed |
 //! | `persisted.rs` | the state that survives a restart |
 //! | `keyring.rs` | the keys that encrypt gossip |
@@ -26,6 +28,7 @@ mod affiliation;
 mod bootstrap;
 mod datacenter_id;
 mod datacenter_names;
+mod ephemeral;
 mod events;
 mod join;
 pub(super) mod key_operations;
@@ -38,6 +41,7 @@ pub(super) mod persisted;
 mod rejoin;
 mod rivals;
 pub(super) mod router;
+mod succession;
 mod view;
 pub(super) mod wan;
 
@@ -51,15 +55,17 @@ use uuid::Uuid;
 use affiliation::Affiliation;
 use bootstrap::{BootstrapContext, Bootstrapper};
 use datacenter_id::OwnDatacenter;
+use ephemeral::Ephemeral;
 use join::{JoinContext, Joins, Pool};
 use key_operations::{KeyOperations, OwnPools};
 use keyring::StoredKeyring;
-use leave::Leaving;
+use leave::LeaveStep;
 use leaving_members::LeavingMembers;
 use parsed_tags::ParsedTags;
 use persisted::PersistedPool;
 use rejoin::Rejoining;
 use router::ServerRouter;
+use succession::Succession;
 use wan::Wan;
 
 use super::context::Context;
@@ -115,6 +121,8 @@ enum Due {
     Coordinate,
     /// Time out the current step of leaving.
     Leave,
+    /// Drop the ephemeral members whose removal this agent has missed.
+    SweepEphemeral,
 }
 
 /// The gossip pools, and the state that depends on them.
@@ -137,7 +145,13 @@ pub(super) struct Membership {
     persisted: PersistedPool,
     keyring: StoredKeyring,
     key_operations: KeyOperations,
-    leaving: Option<Leaving>,
+    /// The requests to leave, which are answered when the agent has left or must stay.
+    leave_callers: Vec<Ticket>,
+    /// The search for a server that keeps the cluster running. Exists from a server's first request to leave.
+    succession: Option<Succession>,
+    /// The current step of a leave that can no longer fail.
+    leaving: Option<LeaveStep>,
+    ephemeral: Option<Ephemeral>,
     /// Whether the agent has just left the pool, and must report that to the driver after the current batch of inputs.
     has_left: bool,
     /// Whether the members have changed since the last call to [`take_changed`](Self::take_changed).
@@ -198,7 +212,10 @@ impl Membership {
             persisted: PersistedPool::default(),
             keyring: StoredKeyring::new(Pool::Lan),
             key_operations: KeyOperations::default(),
+            leave_callers: Vec::new(),
+            succession: None,
             leaving: None,
+            ephemeral: None,
             has_left: false,
             is_changed: true,
             leaving_members: LeavingMembers::default(),
@@ -253,7 +270,7 @@ impl Membership {
             Agent(agent::Request::Join { addresses, wan }) => {
                 return Some(self.serve_join(cx, ticket, addresses, *wan));
             }
-            Agent(agent::Request::Leave) => return Some(self.serve_leave(cx.now, ticket)),
+            Agent(agent::Request::Leave) => return Some(self.serve_leave(cx, ticket)),
             Agent(agent::Request::ForceLeave { node, prune }) => {
                 // An unknown member is an error only when pruning. Clients of Consul 0.7 cannot request pruning, and
                 // they expect success for an unknown member.
@@ -308,6 +325,7 @@ impl Membership {
             }
         }
         self.report_outsiders(cx);
+        self.detect_readmission(cx);
         self.send_packets(cx);
     }
 
@@ -347,6 +365,7 @@ impl Membership {
                     }
                 }
                 Due::Leave => self.handle_leave_timeout(cx),
+                Due::SweepEphemeral => self.sweep_ephemeral(cx, raft),
             }
         }
     }
@@ -369,6 +388,7 @@ impl Membership {
                     if cx.config.server {
                         self.holders.note_member(&member);
                     }
+                    self.note_ephemeral(cx, &member);
                     cx.act(Action::MemberChanged(member));
                 }
                 GossipEvent::Reaped(member) => {
@@ -411,7 +431,7 @@ impl Membership {
         if wan && !cx.config.server {
             return Served::Now(Err(Error::NotAServer));
         }
-        if self.leaving.is_some() {
+        if self.leaving.is_some() || !self.leave_callers.is_empty() {
             return Served::Now(Err(Error::Leaving));
         }
         match &mut self.wan {
@@ -625,6 +645,11 @@ impl Membership {
         } else {
             behind
         }
+    }
+
+    /// Sets whether this server must wait for its existing cluster, instead of helping to found one.
+    pub(super) const fn set_must_rejoin(&mut self, must_rejoin: bool) {
+        self.bootstrapper.must_rejoin = must_rejoin;
     }
 
     /// Advances the bootstrap if there is no cluster yet.

@@ -134,6 +134,7 @@ impl Membership {
             self.gossip.unseen().for_each(|unseen| self.holders.note_member(&unseen.member));
         }
         self.begin_rejoining(cx);
+        self.resume_sweeping(cx);
     }
 
     /// Compares the holders of the members' names with the catalog, and saves the IDs that the catalog has accepted.

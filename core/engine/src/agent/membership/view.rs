@@ -45,7 +45,9 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
 pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: &mut ParsedTags) -> PoolView {
     let us = gossip.member(gossip.name().as_str()).expect("the local agent is always a member of its gossip pool");
     let (mut names, mut failed, mut live_servers) = (BTreeMap::new(), BTreeSet::new(), 0);
-    for ServerInfo { id, name, status, .. } in parsed.servers(gossip, &config.datacenter) {
+    let servers = parsed.servers(gossip, &config.datacenter);
+    let expected_servers = expected_servers(config, gossip, &servers);
+    for ServerInfo { id, name, status, .. } in servers {
         live_servers += usize::from(status.is_live());
         // A renamed server appears under two names. Prefer the live member.
         if status.is_live() || !names.contains_key(&id) {
@@ -67,11 +69,25 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: 
         failed,
         protocols: parsed.protocols(gossip, wan.map(|wan| &wan.gossip)),
         live_servers,
+        expected_servers,
         lan: statistics.section(),
         wan: config.server.then(|| wan.map_or(alone, |wan| Statistics::of(&wan.gossip)).section()),
         datacenters: wan.map_or_else(|| vec![config.datacenter.clone()], |wan| wan.known_datacenters(config)),
         identity: Identity::default(),
     }
+}
+
+/// Returns the intended number of servers, or 0 if no server has `bootstrap_expect`.
+fn expected_servers(config: &Config, gossip: &Gossip, servers: &[ServerInfo]) -> u32 {
+    if config.gossip.bootstrap_expect > 0 {
+        return config.gossip.bootstrap_expect;
+    }
+
+    // The only server with a value may be the dead one. Among several values, the largest removes the fewest voters.
+    let unseen = gossip.unseen().filter_map(|unseen| ServerInfo::of(&unseen.member, &config.datacenter));
+    let with_value = servers.iter().cloned().chain(unseen).filter(|server| server.expect > 0);
+    let best = with_value.max_by_key(|server| (server.status != gossip::Status::Left, server.expect));
+    best.map_or(0, |server| server.expect)
 }
 
 /// The statistics of a pool.

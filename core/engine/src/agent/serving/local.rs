@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::agent::Agent;
-use crate::agent::action::{InternalCall, Served};
+use crate::agent::action::Served;
 use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::services::events;
 use crate::agent::services::events::Listing;
@@ -27,10 +27,6 @@ impl Agent {
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
         let opened = open.opened;
         let Call { request, token, .. } = open.call.clone();
-        if matches!(request, Request::Agent(agent::Request::Leave)) && !self.membership.is_leaving() {
-            // The leader will remove this node from the catalog, and no registration may arrive after that.
-            self.cancel_internal_calls(|call| matches!(call, InternalCall::Registrations(_)));
-        }
         if let Some(served) = self.membership.serve(&mut self.cx, ticket, &request) {
             return self.calls.handle_served(ticket, served);
         }

@@ -35,6 +35,7 @@ fn leading(members: &Arc<Configuration>) -> RaftView<'_> {
         term: Term(1),
         leader: Some(PeerId::numbered(1)),
         members,
+        members_index: Index(1),
         followers: Some(&FOLLOWERS),
         last_index: Index(1),
         commit: Index(1),

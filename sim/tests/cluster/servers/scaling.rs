@@ -1,0 +1,162 @@
+//! Tests clusters that form and shrink without an operator: passive servers, the last voter, and ephemeral agents.
+
+use lictor_core::api::agent::Request;
+use lictor_core::api::operator::Autopilot;
+use lictor_core::config::Config;
+use lictor_core::gossip::Status;
+use lictor_core::protocol::Protocol;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{client, expecting_server};
+use lictor_tests::sweep;
+
+use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+
+/// Starts and joins servers with these values of `bootstrap_expect`. The server `old` runs the previous release.
+fn expecting(values: &[u32], old: Option<u64>) -> Cluster {
+    let mut cluster = Cluster::new(1);
+    for (n, value) in (1..).zip(values) {
+        let protocol = if old == Some(n) { Protocol::V12 } else { Protocol::NEWEST };
+        cluster.start(Config { protocol, ..expecting_server(n, *value) });
+    }
+    (2..=values.len() as u64).for_each(|n| cluster.join(n, 1));
+    cluster.run(SECOND * 12);
+    cluster
+}
+
+/// Returns a cluster with the voters 1 to `count`, and as many non-voters that autopilot would not promote for an hour.
+fn with_non_voters(seed: u64, count: u32) -> Cluster {
+    let autopilot = Autopilot { server_stabilization_time: SECOND * 3_600, ..Autopilot::default() };
+    let mut cluster = Cluster::servers_with(seed, count, |config| config.autopilot = Some(autopilot.clone()));
+    for n in (count + 1..=count * 2).map(u64::from) {
+        cluster.start(expecting_server(n, 0));
+        cluster.join(n, 1);
+    }
+    cluster.run(SECOND * 5);
+    assert_eq!(cluster.members().1.len(), count as usize);
+    cluster
+}
+
+/// Returns three servers with the client agent 8, and the client agent 9 with a reconnect timeout of ten seconds.
+fn with_ephemeral_agent() -> Cluster {
+    let mut cluster = three_servers(1);
+    (8..=9).for_each(|n| cluster.start(client(n)));
+    cluster.restart_with_reconnect_timeout(9, SECOND * 10);
+    (8..=9).for_each(|n| cluster.join(n, 1));
+    cluster.run(SECOND * 10);
+    cluster
+}
+
+fn is_removed(cluster: &Cluster) -> bool {
+    let mut others = cluster.agents().filter(|(n, _)| *n != 9);
+    others.all(|(_, agent)| agent.gossip().listed_member("n9").is_none() && agent.store().node("n9").is_none())
+}
+
+#[test]
+fn one_value_is_enough_for_a_full_count() {
+    for (values, clusters) in [([3, 0, 0], 1), ([0, 0, 3], 1), ([0, 4, 0], 0), ([0, 0, 0], 0), ([3, 4, 0], 0)] {
+        assert_eq!(expecting(&values, None).clusters().len(), clusters, "{values:?}");
+    }
+}
+
+#[test]
+fn previous_release_needs_its_own_value_and_a_newer_proposer() {
+    for (values, clusters) in [([3, 3, 0], 1), ([3, 0, 0], 0), ([0, 3, 3], 0)] {
+        assert_eq!(expecting(&values, Some(1)).clusters().len(), clusters, "{values:?}");
+    }
+}
+
+#[test]
+fn new_servers_found_nothing_beside_a_passive_survivor() {
+    let mut cluster = expecting(&[3, 0, 0], None);
+    (1..=2).for_each(|n| cluster.power_off(n));
+    cluster.run(SECOND * 30);
+    for node in ["n1", "n2"] {
+        assert_eq!(cluster.ask(3, Request::ForceLeave { node: node.into(), prune: true }), DONE);
+    }
+    for (n, value) in [(4, 3), (5, 0), (6, 0)] {
+        cluster.start(expecting_server(n, value));
+        cluster.join(n, 3);
+    }
+    cluster.run(SECOND * 20);
+    assert!((4..=6).all(|n| cluster.agent(n).raft().is_blank()));
+}
+
+#[test]
+fn passive_leader_removes_spare_dead_voters() {
+    let mut cluster = expecting(&[3, 0, 0, 0, 0], None);
+    assert!(cluster.run_until(SECOND * 30, |cluster| cluster.members().0.len() == 5));
+    (1..=2).for_each(|n| cluster.power_off(n));
+    assert!(cluster.run_until(SECOND * 60, |cluster| cluster.leader().is_some() && cluster.members().0 == [3, 4, 5]));
+}
+
+#[test]
+fn voters_that_leave_together_or_in_turn_promote_a_successor() {
+    for seed in 0..sweep(1, 6) {
+        for pause in [0, 1, 12, 40].map(|tenths| SECOND * tenths / 10) {
+            let mut cluster = with_non_voters(seed, 3);
+            for n in 1..=3 {
+                cluster.call(1 + (n + seed) % 3, Request::Leave);
+                cluster.run(pause);
+            }
+            assert!(cluster.run_until(SECOND * 12, |cluster| (1..=3).all(|n| !cluster.is_running(n))));
+            cluster.run(SECOND * 3);
+            assert_eq!(cluster.put_at(4, "a", "1"), DONE, "seed {seed}, {pause:?}");
+        }
+    }
+}
+
+#[test]
+fn last_voter_stays_until_a_non_voter_catches_up() {
+    let mut cluster = with_non_voters(1, 1);
+    cluster.drop_rpc(2);
+    let refusal = cluster.ask(1, Request::Leave).unwrap_err().to_string();
+    assert!(refusal.contains("last voter") && refusal.contains("n2"), "{refusal}");
+    assert_eq!(cluster.put_at(1, "a", "1"), DONE);
+
+    cluster.heal();
+    assert_eq!(cluster.ask(1, Request::Leave), DONE);
+    assert_eq!(cluster.put_at(2, "a", "2"), DONE);
+}
+
+#[test]
+fn voters_and_non_voters_can_all_leave_together() {
+    let mut cluster = with_non_voters(1, 3);
+    for n in 1..=6 {
+        cluster.call(n, Request::Leave);
+    }
+    assert!(cluster.run_until(SECOND * 14, |cluster| cluster.agents().count() == 0));
+}
+
+#[test]
+fn ephemeral_agent_is_removed_after_its_timeout_and_returns_by_itself() {
+    let mut cluster = with_ephemeral_agent();
+    cluster.isolate(9);
+    assert!(cluster.run_until(SECOND * 30, |cluster| cluster.catalog()["n9"].0 == "critical"));
+    assert!(!cluster.run_until(SECOND * 9, |cluster| !cluster.catalog().contains_key("n9")));
+    assert!(cluster.run_until(SECOND * 5, is_removed));
+
+    cluster.run(SECOND * 90);
+    cluster.heal();
+    assert!(cluster.run_until(SECOND * 45, |cluster| {
+        cluster.catalog().get("n9").is_some_and(|node| node.0 == "passing")
+            && cluster.agent(1).gossip().member("n9").is_some_and(|member| member.status() == Status::Alive)
+    }));
+}
+
+#[test]
+fn agent_that_was_down_during_a_removal_forgets_the_member_too() {
+    let mut cluster = with_ephemeral_agent();
+    (8..=9).for_each(|n| cluster.power_off(n));
+    assert!(cluster.run_until(SECOND * 45, is_removed));
+    cluster.run(SECOND * 10);
+    assert!(cluster.catalog().contains_key("n8"), "an agent without the setting stays");
+    cluster.power_on(8);
+    assert!(cluster.run_until(SECOND * 65, is_removed));
+}
+
+#[test]
+fn leader_without_gossip_removes_no_ephemeral_agent() {
+    let mut cluster = with_ephemeral_agent();
+    (1..=3).for_each(|n| cluster.drop_gossip(n));
+    assert!(!cluster.run_until(SECOND * 300, |cluster| cluster.agent(1).store().node("n9").is_none()));
+}
