@@ -7,6 +7,7 @@
 //!
 //! - Identical requests are handled one at a time. If a request arrived before the latest call to the agent, the
 //!   request reuses that call's response. If the agent returns the same rows again, their JSON is reused.
+//! - A request that already has a reply reuses the response for the same keys, and never gets an older result.
 //! - A queued read does not keep the agent's reply in memory. The agent is called again once the read can proceed.
 //! - Large responses are serialized on blocking threads. On a machine with several CPUs, these threads leave one CPU
 //!   free.
@@ -46,6 +47,9 @@ const MAX_CACHED: usize = 64;
 /// The maximum number of attempts to serialize a response. Several attempts may be needed, because the response can
 /// grow while the request waits for memory.
 const ATTEMPTS: usize = 4;
+
+/// The maximum number of keys whose fingerprint is computed on the request's own task.
+const MAX_INLINE_KEYS: usize = 256;
 
 /// Returns whether a call can be repeated without side effects.
 fn is_repeatable(call: &Call) -> bool {
@@ -96,6 +100,8 @@ struct Answer {
     /// The time just before the agent was called for this response. Any request that arrived before this time can reuse
     /// the response.
     asked: Instant,
+    /// The index of the result, if it has one.
+    index: Option<Index>,
     source: Source,
     status: StatusCode,
     headers: HeaderMap,
@@ -119,6 +125,25 @@ impl Source {
             (Response::KvEntries(read), Some(meta)) => Self::Entries(Self::hash(&read.value), meta.index),
             (response, _) if response.shares_rows() => Self::Rows(response),
             _ => Self::Unknown,
+        }
+    }
+
+    /// Returns the fingerprint of a reply, if that is quick to compute and keeps none of the reply's data in memory.
+    fn without_data(reply: Option<&Reply>) -> Self {
+        match reply {
+            Some(Ok(Response::KvEntries(read))) if read.value.len() <= MAX_INLINE_KEYS => {
+                Self::Entries(Self::hash(&read.value), read.meta.index)
+            }
+            _ => Self::Unknown,
+        }
+    }
+
+    fn has_same_entries(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Entries(hash, index), Self::Entries(other_hash, other_index)) => {
+                hash == other_hash && index == other_index
+            }
+            _ => false,
         }
     }
 
@@ -295,6 +320,10 @@ impl Coalescer {
         share: &Share<'_>,
     ) -> HttpResponse {
         let is_repeatable = is_repeatable(&list.question.call);
+        // A request that has to wait drops its reply, and keeps only these two.
+        let own_meta = reply.as_mut().and_then(|reply| reply.as_mut().ok()?.meta_mut().copied());
+        let own_source = Source::without_data(reply.as_ref());
+
         let mut choosing = pin!(share.memory());
         let memory = match choosing.as_mut().now_or_never() {
             Some(memory) => memory,
@@ -313,9 +342,21 @@ impl Coalescer {
                 latest
             }
         };
-        if let Some(answer) = latest.as_ref().filter(|answer| reply.is_none() && answer.asked > arrived) {
-            return answer.send(client);
+
+        if let Some(answer) = latest.as_ref() {
+            if let Some(meta) = own_meta.filter(|_| answer.source.has_same_entries(&own_source)) {
+                let mut response = answer.send(client);
+                response::set_meta(&mut response, &meta);
+                return response;
+            }
+
+            // A response from the time in which a query was blocked may lack the change that has woken the query.
+            let is_current = answer.asked > arrived && answer.index >= own_meta.map(|meta| meta.index);
+            if reply.is_none() && is_current {
+                return answer.send(client);
+            }
         }
+
         let mut reserved = None;
         for _ in 0..ATTEMPTS {
             let held = match Arc::clone(&memory.replies).try_acquire_owned() {
@@ -347,9 +388,15 @@ impl Coalescer {
             };
             *list.used() = Instant::now();
             match made {
-                AttemptResult::Same(answer, meta) => {
-                    let mut response = latest.insert(answer).send(client);
+                AttemptResult::Same(mut answer, meta) => {
+                    let mut response = answer.send(client);
                     response::set_meta(&mut response, &meta);
+                    // The requests that reuse this response need the new index too.
+                    if answer.index <= Some(meta.index) {
+                        answer.index = Some(meta.index);
+                        answer.headers.clone_from(response.headers());
+                    }
+                    *latest = Some(answer);
                     return response;
                 }
                 AttemptResult::Long(answer) => return latest.insert(answer).send(client),
@@ -411,7 +458,15 @@ impl Attempt {
                 take_meta(&mut reply);
                 let source = reply.map_or(Source::Unknown, |response| Source::of(response, meta));
                 let (parts, _) = response.into_parts();
-                AttemptResult::Long(Answer { asked, source, status: parts.status, headers: parts.headers, chunks })
+                let index = meta.map(|meta| meta.index);
+                AttemptResult::Long(Answer {
+                    asked,
+                    index,
+                    source,
+                    status: parts.status,
+                    headers: parts.headers,
+                    chunks,
+                })
             }
         };
         drop(held);
@@ -428,12 +483,13 @@ mod tests {
     use http_body_util::BodyExt as _;
     use lictor_core::api::Read;
     use lictor_core::api::catalog::Node;
+    use lictor_core::api::kv::Entry;
     use tokio::sync::Semaphore;
 
     use super::*;
     use crate::budgets::Budgets;
 
-    /// A fake agent that returns a long list of nodes and counts its calls. The agent replies only while `may_answer`
+    /// A fake agent that returns a fixed response and counts its calls. The agent replies only while `may_answer`
     /// has a permit.
     struct Agent {
         lists: Coalescer,
@@ -451,15 +507,32 @@ mod tests {
 
     fn agent() -> Agent {
         let row = |n| Arc::new(Node { name: format!("node-{n}"), id: "x".repeat(1000), ..Node::default() });
-        let rows: Vec<_> = (0..1000).map(row).collect();
+        let value = (0..1000).map(row).collect();
+        agent_with(Response::Nodes(Read { meta: ReadMeta { index: Index(7), ..ReadMeta::default() }, value }))
+    }
+
+    fn key(size: usize, index: Index) -> Response {
+        let entry = Entry {
+            key: Bytes::from_static(b"k"),
+            value: vec![7; size].into(),
+            flags: 0,
+            create_index: index,
+            modify_index: index,
+            lock_index: 0,
+            session: None,
+        };
+        Response::KvEntries(Read { meta: ReadMeta { index, ..ReadMeta::default() }, value: vec![Arc::new(entry)] })
+    }
+
+    fn agent_with(response: Response) -> Agent {
         let (asked, may_answer) = (Arc::<AtomicUsize>::default(), Arc::new(Semaphore::new(1)));
         let (count, gate) = (Arc::clone(&asked), Arc::clone(&may_answer));
         let call = Backend::without_extensions(move |_| {
             count.fetch_add(1, Ordering::SeqCst);
-            let (value, gate) = (rows.clone(), Arc::clone(&gate));
+            let (response, gate) = (response.clone(), Arc::clone(&gate));
             async move {
                 let _permit = gate.acquire().await;
-                Ok(Response::Nodes(Read { meta: ReadMeta { index: Index(7), ..ReadMeta::default() }, value }))
+                Ok(response)
             }
         });
         let budgets = Budgets::new(None);
@@ -468,7 +541,11 @@ mod tests {
     }
 
     fn question(index: u64) -> Question {
-        let request = warp::http::Request::get(format!("/v1/catalog/nodes?index={index}")).body(Bytes::new()).unwrap();
+        question_for(&format!("/v1/catalog/nodes?index={index}"))
+    }
+
+    fn question_for(path: &str) -> Question {
+        let request = warp::http::Request::get(path).body(Bytes::new()).unwrap();
         match lictor_api::Api::new(lictor_api::Options::default()).translate(request, lictor_api::Peer::local()) {
             lictor_api::Translation::Ask(question) => question,
             other => panic!("{other:?}"),
@@ -508,6 +585,44 @@ mod tests {
         for response in responses {
             assert_eq!(body(response).await, first);
         }
+    }
+
+    #[tokio::test]
+    async fn watchers_of_a_key_share_one_body_without_further_calls() {
+        for size in [16 << 10, 500 << 10] {
+            let agent = agent_with(key(size, Index(7)));
+            let client = client();
+            let responses = join_all((0..20).map(|_| agent.answer(question_for("/v1/kv/k?index=3"), &client))).await;
+            assert_eq!(agent.asked.load(Ordering::SeqCst), 20);
+
+            let mut starts = Vec::new();
+            for response in responses {
+                assert_eq!(response.headers()["x-consul-index"], "7");
+                starts.push(response.into_body().frame().await.unwrap().unwrap().into_data().unwrap());
+            }
+            assert!(starts.iter().all(|start| start.as_ptr() == starts[0].as_ptr()), "a value of {size} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn woken_query_does_not_get_a_response_from_before_the_change() {
+        let agent = agent_with(key(100_000, Index(7)));
+        let client = client();
+        let share = agent.budgets.share("", None);
+        let list = CacheEntry::new(question_for("/v1/kv/k"));
+        let answer = |arrived, index| {
+            agent.lists.answer_long(Arc::clone(&list), arrived, Some(Ok(key(100_000, index))), &client, &share)
+        };
+
+        // A plain read arrives after the query, and still holds the cache entry when the query wakes.
+        let blocked_since = Instant::now();
+        answer(blocked_since + Duration::from_millis(1), Index(6)).await;
+        let held = list.latest.lock().await;
+        let mut woken = Box::pin(answer(blocked_since, Index(7)));
+        assert!(woken.as_mut().now_or_never().is_none());
+        drop(held);
+
+        assert_eq!(woken.await.headers()["x-consul-index"], "7");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
-//! Lets blocking catalog queries share one serialized response when the same change wakes them.
+//! Lets blocking queries share one serialized response when the same change wakes them.
 //!
 //! Each query still gets its own authorized reply from the agent. Only the JSON is reused, and only if the new reply
 //! has the same rows as the cached reply. Comparing rows usually only compares pointers, because the rows are shared
-//! with the store.
+//! with the store, or with a client agent's copy.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ use lictor_core::id::Index;
 /// [`lictor_core::api::LONG`] rows.
 const MAX_CACHED: usize = 16;
 
-/// The latest responses to blocking catalog queries, oldest first, with at most one for each `Question`.
+/// The latest responses to blocking queries, oldest first, with at most one for each `Question`.
 #[derive(Default)]
 pub(crate) struct WatcherResponses(Mutex<VecDeque<Arc<Serialized>>>);
 
@@ -35,7 +35,7 @@ impl WatcherResponses {
     /// caller must first remove the index and the wait time from `question`.
     pub(crate) fn convert(&self, question: &Question, reply: &Reply) -> Option<HttpResponse> {
         let shareable = reply.as_ref().ok().filter(|source| !source.is_long());
-        let Some((source, meta)) = shareable.and_then(|source| Some((source, catalog_meta(source)?))) else {
+        let Some((source, meta)) = shareable.and_then(|source| Some((source, shareable_meta(source)?))) else {
             return convert_short(question, reply);
         };
         let cached = self.lock().iter().find(|cached| cached.question == *question).cloned();
@@ -88,11 +88,12 @@ pub(crate) fn convert_short(question: &Question, reply: &Reply) -> Option<HttpRe
     response.extensions().get::<LongBody>().is_none().then_some(response)
 }
 
-/// Returns a response's metadata if the response is a list of nodes, instances or checks. Returns `None` for any other
+/// Returns a response's metadata if the response is a list of keys, nodes, instances or checks. Returns `None` for any other
 /// response.
-fn catalog_meta(response: &Response) -> Option<&ReadMeta> {
+fn shareable_meta(response: &Response) -> Option<&ReadMeta> {
     match response {
-        Response::Nodes(Read { meta, .. })
+        Response::KvEntries(Read { meta, .. })
+        | Response::Nodes(Read { meta, .. })
         | Response::Instances(Read { meta, .. })
         | Response::Checks(Read { meta, .. })
         | Response::HealthOf(Read { meta, .. }) => Some(meta),
@@ -100,9 +101,10 @@ fn catalog_meta(response: &Response) -> Option<&ReadMeta> {
     }
 }
 
-/// Returns whether two responses list the same nodes, instances or checks. Their metadata is ignored.
+/// Returns whether two responses list the same keys, nodes, instances or checks. Their metadata is ignored.
 fn have_same_rows(one: &Response, other: &Response) -> bool {
     match (one, other) {
+        (Response::KvEntries(one), Response::KvEntries(other)) => one.value == other.value,
         (Response::Nodes(one), Response::Nodes(other)) => one.value == other.value,
         (Response::Instances(one), Response::Instances(other)) => one.value == other.value,
         (Response::Checks(one), Response::Checks(other)) => one.value == other.value,
