@@ -372,9 +372,14 @@ def cells(title: str, ours: list[Figures], others: list[list[Figures]]) -> Itera
 
 
 def run(options: argparse.Namespace) -> None:
-    cases = {name: case for name, case in CASES.items() if re.search(options.only, name)}
+    run_cases(CASES, options)
+
+
+def run_cases(known: dict[str, Callable[[Subject], Iterator[Figures]]], options: argparse.Namespace) -> None:
+    """Runs the cases that `--only` selects, with all programs in turns, and prints one table."""
+    cases = {name: case for name, case in known.items() if re.search(options.only, name)}
     if not cases:
-        sys.exit(f"--only matches no case; choose among {', '.join(CASES)}")
+        sys.exit(f"--only matches no case; choose among {', '.join(known)}")
     peers = ["consul"] if shutil.which("consul") and not options.no_peers else []
     binaries = [*map(str, options.lictor), *peers]
 
