@@ -8,7 +8,7 @@
 //! | `services/` | services and checks, user events, remote execution |
 //! | `access.rs` | the agent's own tokens, and reports of denied requests |
 //! | `cache.rs` | the cache for DNS and `?cached` reads |
-//! | `copies/` | a client agent's copies of services and key prefixes |
+//! | `copies/` | a client agent's copies of services, checks, keys and key prefixes |
 //!
 //! A state machine has no access to the agent, the open calls, raft or the other state machines. It receives a
 //! `Context` and plain data such as a `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s

@@ -120,6 +120,7 @@ pub(crate) fn endpoint_of(request: &Request) -> &'static str {
         Request::Txn(_) => either("txn (read)", "txn (write)"),
         Request::Changes(read) if read.purpose == Purpose::Stream => "changes",
         Request::Changes(read) if read.selection.state.is_some() => "health/state",
+        Request::Changes(read) if read.copies_key() => "kv (read)",
         Request::Changes(read) if read.selection.services.is_empty() => "kv (list)",
         Request::Changes(_) | Request::Health(health::Request::Service { .. }) => "health/service",
         Request::Health(health::Request::Node { .. }) => "health/node",

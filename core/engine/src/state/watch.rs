@@ -61,6 +61,7 @@ impl Interest {
     pub(crate) fn from_subject(subject: Subject) -> Self {
         match subject {
             Subject::Service(name) => Self::Topic(Topic::Catalog(CatalogTopic::Health(Name::of(&name)))),
+            Subject::Key(key) => Self::Key(key),
             Subject::Prefix(prefix) => Self::Prefix(prefix),
             Subject::State(state) => Self::Topic(Topic::Catalog(CatalogTopic::from_state(&state))),
         }

@@ -95,6 +95,9 @@ impl Calls {
         for caller in self.audited.keys() {
             assert!(self.by_caller.contains_key(caller), "an audit entry has outlived its call");
         }
+        for (_, ticket) in &self.key_watches {
+            assert!(self.open.contains_key(ticket), "a forwarded watch has outlived its call");
+        }
         for (_, ticket) in self.streams.keys() {
             assert!(self.open.contains_key(ticket), "a shared read has outlived its call");
         }

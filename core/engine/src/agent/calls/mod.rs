@@ -9,6 +9,7 @@
 //! | `failover.rs` | failover of prepared queries to other datacenters |
 //! | `shared.rs` | sharing the result of an expensive read between identical requests |
 //! | `streams.rs` | sharing a forwarded read between equal change streams |
+//! | `key_watches.rs` | the forwarded watches of keys, which an equal watch turns into a copy |
 //! | `resend.rs` | the attempts to forward a call, and the limits on a reply |
 //! | `links.rs` | the liveness of the servers that have forwarded calls |
 //! | `transfers.rs` | large replies that travel in chunks, and their memory budgets |
@@ -30,6 +31,7 @@ mod dedup;
 pub(super) mod failover;
 pub(super) mod internal;
 mod invariants;
+mod key_watches;
 mod limits;
 pub(super) mod links;
 pub(super) mod load;
@@ -127,6 +129,7 @@ pub(super) struct Calls {
     pub(super) activity: Activity,
     pub(super) load: load::LoadTable,
     streams: streams::SharedReads,
+    key_watches: key_watches::KeyWatches,
     /// The attributions of the audited calls. An entry lasts from the call's arrival until its reply is sent, or until
     /// the call is closed without a reply.
     pub(super) audited: BTreeMap<Caller, Attribution>,
@@ -216,6 +219,7 @@ impl Calls {
             download: None,
             has_met_outdated: false,
             skips_copy: false,
+            watch_digest: None,
             source: None,
             proposed_with: None,
         };
@@ -535,6 +539,9 @@ impl Calls {
         self.permissions.remove(ticket);
         let open = self.open.remove(&ticket)?;
         self.by_caller.remove(&open.caller);
+        if let Some(digest) = open.watch_digest {
+            self.key_watches.remove(&(digest, ticket));
+        }
         if let Some(charge) = open.charge {
             self.memory.release(charge);
         }

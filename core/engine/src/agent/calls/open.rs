@@ -181,6 +181,8 @@ pub(crate) struct OpenCall {
     pub(crate) has_met_outdated: bool,
     /// Whether the call is forwarded because no copy can answer it.
     pub(crate) skips_copy: bool,
+    /// The digest under which the call is listed as a forwarded watch of a key.
+    pub(crate) watch_digest: Option<u64>,
     /// The row that the call counts towards in a server's table of load.
     pub(crate) source: Option<Source>,
     /// The permissions with which a secondary datacenter has proposed a transaction.

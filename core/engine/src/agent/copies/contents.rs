@@ -21,7 +21,7 @@ const ENTRY_BYTES: usize = 256;
 const FINGERPRINTS: usize = 16;
 const QUERY_BYTES: usize = 256;
 
-/// The rows of a service, a state or a key prefix that one token may read.
+/// The rows of a service, a state, a key or a key prefix that one token may read.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     entries: BTreeMap<Key, Arc<Entry>>,

@@ -1,4 +1,4 @@
-//! A client agent's copies of the services, checks and key prefixes that its clients read. The servers send only the
+//! A client agent's copies of the services, checks, keys and prefixes that its clients read. The servers send only the
 //! changes to each copy, however many calls use it. `docs/internals/request-path.md` explains the design.
 //!
 //! | file | subject |
@@ -13,6 +13,7 @@ mod contents;
 mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use subscription::Subscription;
 pub(super) use subscription::{Lookup, Outcome};
@@ -27,8 +28,15 @@ use crate::rules::acl::without_case;
 use crate::state::store::LONG_QUERY;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// The maximum estimated memory of all copied rows.
+/// The maximum estimated memory of all copies of listings.
 const MAX_BYTES: usize = 64 << 20;
+
+/// The maximum estimated memory of all copies of single keys.
+const MAX_KEY_BYTES: usize = 32 << 20;
+
+/// The size from which the copy of a key also answers reads that do not block. Such a read interrupts the copy's watch,
+/// which costs more than the transfer of a smaller value.
+const LARGE_KEY_BYTES: usize = 16 << 10;
 
 /// The memory of all copies up to which repeated reads create another one. The rest is reserved for blocking queries.
 const BYTES_FOR_REPEATED_READS: usize = MAX_BYTES / 4 * 3;
@@ -39,7 +47,7 @@ const BYTES_FOR_FIRST_READS: usize = MAX_BYTES / 4;
 /// The number of rows that forwarded reads of a subject must have transferred before the next read creates a copy.
 const REPAYING_ROWS: usize = 256;
 
-/// The maximum number of slots.
+/// The maximum number of slots in each [`Pool`].
 const MAX_SLOTS: usize = 4096;
 
 /// The maximum total size of a copy's datacenter name, token and subject.
@@ -52,9 +60,24 @@ const KEPT_FOR: Duration = Duration::from_secs(120);
 const REFUSED_FOR: Duration = Duration::from_secs(10);
 const TOO_LARGE_FOR: Duration = Duration::from_secs(600);
 
+/// A class of copies with its own limits. A copy never takes room from the other class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pool {
+    /// Services, checks and key prefixes.
+    Listings,
+    Keys,
+}
+
+/// The number of slots in a [`Pool`], and the estimated memory of their rows.
+#[derive(Debug, Default)]
+struct Usage {
+    slots: usize,
+    bytes: usize,
+}
+
 /// The properties in which the calls of one copy agree. The consistency mode is among them, so that a stale read never
 /// waits for a read that needs the leader.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Identity {
     subject: Subject,
     datacenter: Option<String>,
@@ -71,6 +94,7 @@ impl Identity {
                 (Subject::Service(without_case(name).into_owned()), name.len())
             }
             Request::Health(health::Request::State { state, .. }) => (Subject::State(state.clone()), state.len()),
+            Request::Kv(kv::Request::Get { key, .. }) => (Subject::Key(kv::Key::copy_from_slice(key)), key.len()),
             Request::Kv(kv::Request::List { prefix, .. }) => {
                 (Subject::Prefix(kv::Key::copy_from_slice(prefix)), prefix.len())
             }
@@ -83,6 +107,16 @@ impl Identity {
 
         let size = length + token.len() + datacenter.as_ref().map_or(0, String::len);
         (size <= MAX_NAME_BYTES).then_some(Self { subject, datacenter, token, consistency })
+    }
+
+    const fn pool(&self) -> Pool {
+        if matches!(self.subject, Subject::Key(_)) { Pool::Keys } else { Pool::Listings }
+    }
+
+    fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish()
     }
 }
 
@@ -131,6 +165,8 @@ impl Slot {
             // Without this slot, the next call would transfer the copy again.
             State::TooLarge => Priority::Watched,
             _ if self.bytes() == 0 => Priority::Empty,
+            // Recreating the copy of a key costs only as much as one forwarded read.
+            _ if self.identity.pool() == Pool::Keys => Priority::Read,
             _ if now < self.watched_until => Priority::Watched,
             _ => Priority::Read,
         }
@@ -143,6 +179,8 @@ pub(super) struct Woken {
     pub(super) calls: BTreeSet<Ticket>,
     /// Whether the copy is so large that other work should run between the calls.
     pub(super) are_long: bool,
+    /// The [`key_digest`] of the forwarded watches that the copy can take over.
+    pub(super) key_digest: Option<u64>,
 }
 
 /// All copies of an agent. A slot is in `expiry` only if it has no calls and no open read.
@@ -155,7 +193,8 @@ pub(super) struct Copies {
     /// The copies whose read may have to change.
     touched: BTreeSet<u64>,
     expiry: Deadlines<u64>,
-    bytes: usize,
+    listings: Usage,
+    keys: Usage,
 }
 
 /// Returns the oldest protocol in which a copy can answer a request, or `None` if no copy can. Copies have no
@@ -168,11 +207,39 @@ pub(super) fn needed_protocol(request: &Request) -> Option<Protocol> {
             (filter.near.is_none() && filter.node_meta.is_empty()).then_some(Protocol::V12)
         }
         Request::Kv(kv::Request::List { .. }) => Some(Protocol::V11),
+        Request::Kv(kv::Request::Get { .. }) => Some(Protocol::V13),
         _ => None,
     }
 }
 
+const fn reads_one_key(call: &Call) -> bool {
+    matches!(call.request, Request::Kv(kv::Request::Get { .. }))
+}
+
+/// Returns a hash in which all reads agree that could share the copy of a key. Returns `None` for other calls.
+pub(super) fn key_digest(cx: &Context, call: &Call) -> Option<u64> {
+    if reads_one_key(call) { Identity::from_call(cx, call).as_ref().map(Identity::digest) } else { None }
+}
+
 impl Copies {
+    /// Returns whether a new call that has a [`needed_protocol`] is worth a lookup.
+    pub(super) fn may_serve(&self, cx: &Context, call: &Call) -> bool {
+        if !reads_one_key(call) || call.request.is_blocking() {
+            return true;
+        }
+
+        // Most agents have no large key, and their plain reads need not build an identity.
+        let slot = || self.slots.get(self.ids.get(&Identity::from_call(cx, call)?)?);
+        self.keys.bytes >= LARGE_KEY_BYTES && slot().is_some_and(|slot| slot.bytes() >= LARGE_KEY_BYTES)
+    }
+
+    const fn usage(&mut self, pool: Pool) -> &mut Usage {
+        match pool {
+            Pool::Listings => &mut self.listings,
+            Pool::Keys => &mut self.keys,
+        }
+    }
+
     /// Decides the next step of a call that has a [`needed_protocol`].
     pub(super) fn look_up(&mut self, cx: &Context, lookup: Lookup<'_>) -> Outcome {
         let id = self.by_call.get(&lookup.ticket).copied().or_else(|| self.find_or_create(cx, lookup));
@@ -208,9 +275,10 @@ impl Copies {
         let is_repeated = forwarded_rows >= REPAYING_ROWS;
         let priority = if lookup.until.is_some() { Priority::Watched } else { Priority::Read };
         let repays = priority == Priority::Watched
-            || is_repeated && self.bytes < BYTES_FOR_REPEATED_READS
-            || is_whole_subject && self.bytes < BYTES_FOR_FIRST_READS;
-        if !repays {
+            || is_repeated && self.listings.bytes < BYTES_FOR_REPEATED_READS
+            || is_whole_subject && self.listings.bytes < BYTES_FOR_FIRST_READS;
+        let is_lone_watch = identity.pool() == Pool::Keys && !lookup.has_equal_watch;
+        if !repays || is_lone_watch {
             return None;
         }
 
@@ -224,9 +292,12 @@ impl Copies {
 
     /// Adds a candidate, and returns its ID. Returns `None` if no slot can be freed for this priority.
     fn add_slot(&mut self, now: Instant, identity: Identity, priority: Priority) -> Option<u64> {
-        if self.slots.len() >= MAX_SLOTS && !self.evict_for(now, priority, |_| true) {
+        let pool = identity.pool();
+        if self.usage(pool).slots >= MAX_SLOTS && !self.evict_for(now, priority, |slot| slot.identity.pool() == pool) {
             return None;
         }
+
+        self.usage(pool).slots += 1;
         self.last_id += 1;
         self.ids.insert(identity.clone(), self.last_id);
         let slot = Slot { identity, state: State::Candidate { rows: 0 }, watched_until: Instant::ZERO };
@@ -236,7 +307,12 @@ impl Copies {
 
     /// Records that a server has answered a call that has a [`needed_protocol`], with this many rows.
     pub(super) fn note_forwarded(&mut self, cx: &Context, call: &Call, count: usize) {
-        let Some(identity) = Identity::from_call(cx, call).filter(|_| count > 0) else { return };
+        // Only equal watches create the copy of a key.
+        if count == 0 || reads_one_key(call) {
+            return;
+        }
+
+        let Some(identity) = Identity::from_call(cx, call) else { return };
         let known = self.ids.get(&identity).copied();
         let Some(id) = known.or_else(|| self.add_slot(cx.now, identity, Priority::Empty)) else { return };
         if let Some(Slot { state: State::Candidate { rows }, .. }) = self.slots.get_mut(&id) {
@@ -261,45 +337,56 @@ impl Copies {
 
     /// Handles the reply to the read of the copy `id`. The woken calls must repeat their lookups.
     pub(super) fn handle_reply(&mut self, cx: &Context, id: u64, reply: Reply) -> Woken {
-        let Some(subscription) = self.slots.get_mut(&id).and_then(Slot::subscription_mut) else {
+        let Some(Slot { identity, state: State::Copied(subscription), .. }) = self.slots.get_mut(&id) else {
             return Woken::default();
         };
+        let pool = identity.pool();
         self.touched.insert(id);
+
         let read = match reply {
-            Ok(Response::Changes(read)) => read,
+            // A server before protocol 13 takes the read of a key for a change stream, and sends no summary.
+            Ok(Response::Changes(read)) if pool == Pool::Listings || read.value.summary.is_some() => read,
             Err(Error::AnswerTooLarge { .. }) => return self.suspend(id, State::TooLarge, cx.now + TOO_LARGE_FOR),
             Err(error) if !is_refusal(&error) => {
                 let calls = subscription.handle_failure(cx.now, cx.config.limits.leader_wait, &error);
-                return Woken { calls, are_long: false };
+                return Woken { calls, ..Woken::default() };
             }
             // Each call gets its own verdict, because the refusal may be older than the call.
             _ => return self.suspend(id, State::Refused, cx.now + REFUSED_FOR),
         };
-        self.bytes -= subscription.contents.bytes;
+
+        let old_bytes = subscription.contents.bytes;
         let calls = subscription.handle_batch(read.meta, *read.value);
-        self.bytes += subscription.contents.bytes;
+        let new_bytes = subscription.contents.bytes;
+        let key_digest = (pool == Pool::Keys).then(|| identity.digest());
         let are_long =
             subscription.contents.len() >= cx.config.limits.offload_rows.unwrap_or(LONG_QUERY).min(LONG_QUERY);
 
-        let priority = self.slots[&id].priority(cx.now);
-        while self.bytes > MAX_BYTES {
-            if !self.evict_for(cx.now, priority, |slot| slot.bytes() > 0) {
+        self.usage(pool).bytes -= old_bytes;
+        self.usage(pool).bytes += new_bytes;
+        let (limit, priority) = match pool {
+            Pool::Listings => (MAX_BYTES, self.slots[&id].priority(cx.now)),
+            Pool::Keys => (MAX_KEY_BYTES, Priority::Watched),
+        };
+        while self.usage(pool).bytes > limit {
+            if !self.evict_for(cx.now, priority, |slot| slot.identity.pool() == pool && slot.bytes() > 0) {
                 return self.suspend(id, State::TooLarge, cx.now + TOO_LARGE_FOR);
             }
         }
-        Woken { calls, are_long }
+        Woken { calls, are_long, key_digest }
     }
 
     /// Drops a copy that has no open read. Its calls are forwarded, and so are new ones until the given time.
     fn suspend(&mut self, id: u64, state: State, until: Instant) -> Woken {
         let old = self.slots.get_mut(&id).map(|slot| std::mem::replace(&mut slot.state, state));
         let Some(State::Copied(subscription)) = old else { return Woken::default() };
-        self.bytes -= subscription.contents.bytes;
+        let pool = self.slots[&id].identity.pool();
+        self.usage(pool).bytes -= subscription.contents.bytes;
         self.expiry.set(id, until);
         for ticket in subscription.calls() {
             self.by_call.remove(&ticket);
         }
-        Woken { calls: subscription.calls().collect(), are_long: false }
+        Woken { calls: subscription.calls().collect(), ..Woken::default() }
     }
 
     /// Removes the least valuable unused slot that `helps` and that must yield to `priority`. Returns whether there was
@@ -317,7 +404,10 @@ impl Copies {
         let Some(slot) = self.slots.remove(&id) else { return };
         self.expiry.clear(&id);
         self.ids.remove(&slot.identity);
-        self.bytes -= slot.bytes();
+
+        let usage = self.usage(slot.identity.pool());
+        usage.slots -= 1;
+        usage.bytes -= slot.bytes();
     }
 
     /// Sends the reads that the calls of this batch need, and drops the copies that have expired.

@@ -22,6 +22,8 @@ pub(in crate::agent) struct Lookup<'a> {
     pub(in crate::agent) refinement: Option<&'a Refinement>,
     /// The deadline of a blocking query.
     pub(in crate::agent) until: Option<Instant>,
+    /// Whether the call watches a single key, and the agent has forwarded an equal watch.
+    pub(in crate::agent) has_equal_watch: bool,
 }
 
 /// The next step of a call.
@@ -111,7 +113,8 @@ impl Subscription {
     }
 
     /// Decides the next step of a new or woken call.
-    pub(super) fn look_up(&mut self, now: Instant, Lookup { ticket, call, refinement, until }: Lookup<'_>) -> Outcome {
+    pub(super) fn look_up(&mut self, now: Instant, lookup: Lookup<'_>) -> Outcome {
+        let Lookup { ticket, call, refinement, until, .. } = lookup;
         let may_block = until.is_some_and(|until| now < until);
         let fresh = Waiter { after: self.sent, since: now, may_block, seen: None, failure: None };
         let waiter = self.waiters.entry(ticket).or_insert(fresh);

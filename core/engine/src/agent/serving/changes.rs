@@ -39,6 +39,7 @@ impl Agent {
         let Some(request) = self.changes_request(ticket) else { return };
         let selection = Arc::clone(&request.selection);
         let needed = match request.purpose {
+            _ if request.copies_key() => Protocol::V13,
             _ if selection.state.is_some() => Protocol::V12,
             Purpose::Stream => Protocol::V10,
             // A copy must notice that its history was replaced, which takes the log ID of protocol 11.
@@ -159,7 +160,10 @@ impl Agent {
         let Request::Changes(request) = &call.request else { return None };
         let selection = &*request.selection;
         let journal = self.change_journal.get_or_insert_with(|| Box::new(Journal::new(store)));
-        journal.keep_for(store, selection, until);
+        // The watchers of one key must not make the server record the writes to all keys.
+        if !request.copies_key() {
+            journal.keep_for(store, selection, until);
+        }
 
         let secret = caller_token(config, call);
         let rules_changed = if request.purpose != Purpose::Stream {

@@ -20,14 +20,20 @@ impl Agent {
             self.cx.config.protocol >= needed
                 && self.membership.router.first().is_none_or(|server| self.cx.reads(server) >= needed)
         };
-        !open.skips_copy && (self.copies.has_call(ticket) || is_for_client() && is_supported())
+        let may_start = || self.copies.may_serve(&self.cx, &open.call) && is_for_client() && is_supported();
+        !open.skips_copy && (self.copies.has_call(ticket) || may_start())
     }
 
     /// Answers a call from a copy, or lets it wait. Returns `true` if the caller must forward the call instead.
     pub(super) fn serve_from_copy(&mut self, ticket: Ticket) -> bool {
         let until = self.block_until(ticket);
+        let new_query = self.calls.get(ticket).filter(|_| until.is_some() && !self.copies.has_call(ticket));
+        let digest = new_query.and_then(|open| copies::key_digest(&self.cx, &open.call));
+        let has_equal_watch = digest.is_some_and(|digest| self.calls.key_watches(digest).next().is_some());
+
         let Some(open) = self.calls.current_mut(ticket) else { return false };
-        let lookup = Lookup { ticket, call: &open.call, refinement: open.refinement.as_deref(), until };
+        let lookup =
+            Lookup { ticket, call: &open.call, refinement: open.refinement.as_deref(), until, has_equal_watch };
         match self.copies.look_up(&self.cx, lookup) {
             Outcome::Reply(reply, accessor) => {
                 lictor_base::reached!("a client agent answers from a copy");
@@ -42,6 +48,9 @@ impl Agent {
                     open.block_until = None;
                 }
                 open.skips_copy = true;
+                if let Some(digest) = digest {
+                    self.calls.add_key_watch(digest, ticket);
+                }
                 return true;
             }
         }

@@ -163,6 +163,14 @@ impl Agent {
         for ticket in woken.calls {
             if woken.are_long { self.calls.queue(ticket) } else { self.advance(ticket) }
         }
+
+        // Forwarded watches move only now, so a copy that the servers refuse never disturbs them.
+        if let Some(digest) = woken.key_digest {
+            for ticket in self.calls.take_key_watches(self.cx.now, digest) {
+                lictor_base::reached!("a forwarded watch moves to the copy of its key");
+                self.withdraw(ticket);
+            }
+        }
     }
 
     /// Handles the contents of the ACL reset file, and resumes the calls that were waiting for it to be read. If the

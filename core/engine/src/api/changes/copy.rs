@@ -1,4 +1,4 @@
-//! The additions with which a read of changes keeps a client agent's copy of a service, a key prefix or the
+//! The additions with which a read of changes keeps a client agent's copy of a service, a key, a key prefix or the
 //! checks in a state up to date.
 
 use std::sync::Arc;
@@ -24,10 +24,11 @@ pub(crate) enum Purpose {
 }
 
 /// The data in one copy.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Subject {
     /// The instances of the service with this lowercase name.
     Service(String),
+    Key(Key),
     Prefix(Key),
     /// The checks in this state, which may be `any`.
     State(String),
@@ -41,11 +42,17 @@ impl Request {
         Self { purpose: Purpose::Copy, ..self }
     }
 
+    /// Returns whether this read is for the copy of a single key.
+    pub(crate) fn copies_key(&self) -> bool {
+        !self.selection.ranges.is_empty() && matches!(self.subject(), Some(Subject::Key(_)))
+    }
+
     /// Returns the subject of the copy that this read is for, or `None` for a stream.
     pub(crate) fn subject(&self) -> Option<Subject> {
         match (&self.selection.ranges[..], &self.selection.services[..], &self.selection.state) {
             _ if self.purpose == Purpose::Stream => None,
             ([], [name], None) => Some(Subject::Service(name.clone())),
+            ([KeyRange { start, is_prefix: false }], [], None) => Some(Subject::Key(start.clone())),
             ([KeyRange { start, is_prefix: true }], [], None) => Some(Subject::Prefix(start.clone())),
             ([], [], Some(state)) => Some(Subject::State(state.clone())),
             _ => None,
@@ -58,6 +65,7 @@ impl Subject {
     pub(crate) fn selection(&self) -> Option<Selection> {
         match self {
             Self::Service(name) => Selection::new(Vec::new(), Vec::new(), std::slice::from_ref(name)).ok(),
+            Self::Key(key) => Selection::new(vec![key.clone()], Vec::new(), &[]).ok(),
             Self::Prefix(prefix) => Selection::new(Vec::new(), vec![prefix.clone()], &[]).ok(),
             Self::State(state) => Some(Selection::from_state(state)),
         }

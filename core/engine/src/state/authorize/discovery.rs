@@ -34,7 +34,7 @@ fn hides_result(caller: &Authority, request: &Request) -> bool {
         Request::Changes(read) => match read.subject() {
             Some(Subject::Service(name)) => !caller.may_read_service(&name),
             Some(Subject::State(_)) => true,
-            Some(Subject::Prefix(_)) | None => false,
+            Some(Subject::Key(_) | Subject::Prefix(_)) | None => false,
         },
         _ => false,
     }

@@ -118,6 +118,8 @@ impl<'a> Need<'a> {
             Request::Cached(_) => Self::Token,
             // The agent unwraps the inner request before it authorizes the call.
             Request::Refined(_) => Self::Token,
+            // A copy must be denied whenever the queries that it replaces would be.
+            Request::Changes(read) if read.copies_key() => Self::ReadKey(&read.selection.ranges[0].start),
             // The events omit data that the token may not read. `serving/changes.rs` checks the permission to list
             // prefixes.
             Request::Changes(_) => Self::Token,

@@ -62,6 +62,7 @@ pub(crate) fn read(source: &Source<'_>, request: &Request, may_search: bool) -> 
     let position = request.position.as_ref();
     match request.subject() {
         Some(Subject::Service(name)) => net::read_service(source, &name, position, may_search),
+        Some(Subject::Key(key)) => Some(net::read_key(source, &key, position)),
         Some(Subject::Prefix(prefix)) => net::read_prefix(source, &prefix, position, may_search),
         Some(Subject::State(state)) => net::read_checks(source, &state, position, may_search),
         None => stream::read(source, position, may_search),

@@ -9,6 +9,7 @@ use super::source::{Source, add_key};
 use super::{checks, page, stream};
 use crate::api::changes::{Batch, Event, EventKind, Position, ServiceChange, Summary};
 use crate::api::health::Instance;
+use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::LONG_QUERY;
 use crate::state::store::catalog::{CatalogTopic, Name};
@@ -34,6 +35,25 @@ fn batch(source: &Source<'_>, event: Event) -> Batch {
     let position = source.position(event.index);
     let is_needed = event.kind == EventKind::State || event.rows() > 0;
     Batch::new(Vec::from_iter(is_needed.then_some(event)), position)
+}
+
+/// Reads the change to a single key. This needs neither the journal nor a scan.
+pub(super) fn read_key(source: &Source<'_>, key: &Key, position: Option<&Position>) -> Batch {
+    let store = source.store;
+    let since = base(source, position);
+    let mut event = Event::new(since.map_or(EventKind::State, |_| EventKind::Merged), store.visible_index());
+    // New rules do not raise the index of a single key, because clients use that index for check-and-set.
+    let mut summary = Summary { rules: Index(0), ..summary(source, store.kv_changed()) };
+
+    // A hidden key looks like one that has never existed.
+    if source.authority.may_read_key(key) {
+        summary.changed = store.key_changed(key).max(store.restored_at());
+        if since.is_none_or(|since| since < summary.changed) {
+            add_key(&mut event, store.key_change(key));
+        }
+    }
+
+    Batch { summary: Some(Box::new(summary)), ..batch(source, event) }
 }
 
 /// Reads the changes to the keys with a prefix. Returns `None` if that needs a long scan, and `may_search` is false.
