@@ -1,10 +1,11 @@
 //! Validates configuration files without starting an agent.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use lictor_core::config::Config;
 
-use crate::plan::Plan;
+use crate::plan::{Address, Plan, Ports};
 use crate::running::Certificates;
 use crate::settings::files::{self, Format};
 
@@ -24,7 +25,7 @@ pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> 
 ///
 /// Fails like [`validate`].
 pub fn engine_config(paths: &[PathBuf], format: &str) -> Result<Config, String> {
-    load(paths, format).map(|loaded| loaded.config)
+    load(paths, format).map(|loaded| loaded.plan.core)
 }
 
 /// Returns those warnings of [`validate`] that predict failed TLS connections.
@@ -36,9 +37,52 @@ pub fn certificate_faults(paths: &[PathBuf], format: &str) -> Result<Vec<String>
     load(paths, format).map(|loaded| loaded.certificate_faults)
 }
 
+/// The name and the addresses that an agent would have on this machine.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Placement {
+    /// The engine's configuration, with the advertised addresses and ports.
+    pub config: Config,
+    /// The TCP listeners for HTTP.
+    pub http: Vec<SocketAddr>,
+    /// The TCP listeners for HTTPS.
+    pub https: Vec<SocketAddr>,
+    /// The listeners for DNS.
+    pub dns: Vec<SocketAddr>,
+}
+
+/// Returns the name and the addresses that an agent would have on this machine.
+///
+/// # Errors
+///
+/// Fails like [`validate`]. If the agent cannot start on this machine, fails with the warning that `validate` returns.
+pub fn placement(paths: &[PathBuf], format: &str) -> Result<Placement, String> {
+    let Loaded { plan, cannot_start, .. } = load(paths, format)?;
+    if let Some(why) = cannot_start {
+        return Err(why);
+    }
+
+    let ports = Ports {
+        server: plan.server_port,
+        gossip: plan.peer_addresses.gossip_bind.port(),
+        wan: plan.wan.as_ref().map(|wan| wan.bind.port()),
+        dns: None,
+        http: None,
+        https: None,
+    };
+    Ok(Placement {
+        config: plan.config(plan.core.id, ports),
+        http: plan.http.iter().filter_map(Address::tcp).collect(),
+        https: plan.https.iter().filter_map(Address::tcp).collect(),
+        dns: plan.dns.addresses,
+    })
+}
+
 /// A valid configuration.
 struct Loaded {
-    config: Config,
+    plan: Plan,
+    /// The warning that this machine has no address to advertise. `plan` then has a placeholder.
+    cannot_start: Option<String>,
     warnings: Vec<String>,
     certificate_faults: Vec<String>,
 }
@@ -48,22 +92,23 @@ fn load(paths: &[PathBuf], format: &str) -> Result<Loaded, String> {
     let mut config = files.config;
     // The data directory may be given on the command line instead.
     config.data_dir.get_or_insert_with(|| ".".to_owned());
-    let plan = Plan::of(config.clone()).or_else(|why| {
+    let mut cannot_start = None;
+    let mut plan = Plan::of(config.clone()).or_else(|why| {
         // Files are often validated on a different machine, such as a build container without a network.
         config.advertise_addr.get_or_insert_with(|| "127.0.0.1".into());
-        let mut plan = Plan::of(config)?;
-        plan.warnings.push(format!("an agent with this configuration cannot start on this machine: {why}"));
-        Ok::<_, String>(plan)
+        cannot_start = Some(format!("an agent with this configuration cannot start on this machine: {why}"));
+        Plan::of(config)
     })?;
+    plan.warnings.extend(cannot_start.clone());
     if let Some(why) = plan.start_error {
         return Err(why);
     }
 
     let mut certificate_faults = Vec::new();
     let inspection = Certificates::load_reporting(&plan, &mut |warning| certificate_faults.push(warning))?.inspect();
-    let mut warnings = [files.warnings, plan.warnings, certificate_faults.clone()].concat();
+    let mut warnings = [files.warnings, plan.warnings.clone(), certificate_faults.clone()].concat();
     warnings.extend(inspection.conditions().iter().map(|it| it.describe("this agent", inspection.time_of_day)));
-    Ok(Loaded { config: plan.core, warnings, certificate_faults })
+    Ok(Loaded { plan, cannot_start, warnings, certificate_faults })
 }
 
 #[cfg(test)]

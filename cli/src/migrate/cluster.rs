@@ -46,9 +46,8 @@ struct CatalogCheck {
     definition: Value,
 }
 
-/// Examines the datacenter and the agent. Fails if the agent cannot be queried, and reports later errors as findings.
-pub(super) fn examine(client: &Client) -> Result<Report, Error> {
-    let agent: Value = get(client, "agent/self")?;
+/// Examines the datacenter and the agent. `agent` is the response to `/v1/agent/self`. Errors become findings.
+pub(super) fn examine(client: &Client, agent: &Value) -> Report {
     let config = &agent["Config"];
     let mut report = Report::default();
     report.version = text(&config["Version"]).into();
@@ -69,7 +68,7 @@ pub(super) fn examine(client: &Client) -> Result<Report, Error> {
             Err(error) => report.unchecked(kind, error),
         }
     }
-    Ok(report)
+    report
 }
 
 fn services(client: &Client, report: &mut Report) -> Result<(), Error> {

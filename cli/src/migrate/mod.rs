@@ -1,6 +1,7 @@
 //! `lictor migrate`: prepares the migration of a Consul cluster.
 
 mod cluster;
+mod placement;
 mod rehearsal;
 mod report;
 mod settings;
@@ -13,6 +14,7 @@ use hyper::StatusCode;
 use lictor_agent::daemon;
 use lictor_core::config::Config;
 use lictor_core::migration::{self, Takeover};
+use serde_json::Value;
 
 use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
@@ -83,8 +85,9 @@ impl Check {
         }
 
         let client = Client::new(self.client.clone()).map_err(|error| query_failure(&error))?;
-        let mut report = cluster::examine(&client).map_err(|error| query_failure(&error))?;
-        let config = self.configuration(&mut report);
+        let agent: Value = cluster::get(&client, "agent/self").map_err(|error| query_failure(&error))?;
+        let mut report = cluster::examine(&client, &agent);
+        let config = self.configuration(&agent, &mut report);
         let takeover = self.data_dir.as_ref().and_then(|path| local_state(path, config.clone(), &mut report));
 
         match config {
@@ -101,13 +104,20 @@ impl Check {
     }
 
     /// Examines the configuration files. Returns the engine's configuration, if there are files and they are valid.
-    fn configuration(&self, report: &mut Report) -> Option<Config> {
+    fn configuration(&self, agent: &Value, report: &mut Report) -> Option<Config> {
         const KIND: &str = "configuration";
         if self.config_file.is_empty() {
+            report.note(placement::KIND, "", "the name and the addresses were not compared: add -config-dir");
             return None;
         }
 
-        let faults = daemon::certificate_faults(&self.config_file, &self.config_format).unwrap_or_default();
+        let mut faults = daemon::certificate_faults(&self.config_file, &self.config_format).unwrap_or_default();
+        match daemon::placement(&self.config_file, &self.config_format) {
+            Ok(ours) => placement::compare(agent, &ours, report),
+            // `validate` only warns of this, because it often runs on another machine.
+            Err(cannot_start) => faults.push(cannot_start),
+        }
+
         match daemon::validate(&self.config_file, &self.config_format) {
             Ok(warnings) => {
                 for warning in warnings {

@@ -143,3 +143,19 @@ fn failed_connection_to_a_url_without_a_port_suggests_443() {
     let error = String::from_utf8(net.node(0).within(|| list_datacenters("https://127.0.0.1")).stderr).unwrap();
     assert!(error.contains("127.0.0.1:8501") && error.contains("use https://127.0.0.1:443"), "{error}");
 }
+
+#[test]
+fn only_private_address_is_advertised_without_a_default_route() {
+    let Some(net) = Net::require(1) else { return };
+    let agent = Agent::start_in(net.node(0), &["-dev", "-bind=0.0.0.0"]);
+    assert_eq!(agent.gossip().ip().to_string(), Net::address(0));
+
+    // With a second address, the next start would fail.
+    assert!(net.node(0).command("ip").args(["addr", "add", "10.78.0.1/24", "dev", "eth0"]).status().unwrap().success());
+    let directory = tempfile::tempdir().unwrap();
+    let mut check = net.node(0).command(lictor());
+    check.args(["migrate", "check", "-format=json", &config_file(directory.path(), &json!({}))]);
+    let output = check.arg(format!("-http-addr={}", agent.address())).output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(report["Problems"].to_string().contains("cannot start on this machine"), "{report}");
+}

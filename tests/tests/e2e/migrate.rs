@@ -218,6 +218,32 @@ fn check_and_save_read_a_consul_cluster() {
 }
 
 #[test]
+fn check_compares_the_name_and_the_addresses() {
+    let agent = json!({"DebugConfig": {
+        "NodeName": "a", "AdvertiseAddrLAN": "127.0.0.2", "SerfAdvertiseAddrLAN": "tcp://127.0.0.2:8301",
+        "RPCAdvertiseAddr": "tcp://127.0.0.2:8300", "DNSAddrs": ["tcp://127.0.0.1:8600", "udp://127.0.0.1:8600"],
+    }});
+    let routes = vec![("agent/self", 200, agent.to_string().into_bytes())];
+    let consul = serve(TcpListener::bind("127.0.0.1:0").unwrap(), routes);
+    let files = tempfile::tempdir().unwrap();
+    let config_dir = format!("-config-dir={}", files.path().display());
+    write(files.path(), "1.json", json!({"node_name": "a", "bind_addr": "127.0.0.2"}));
+
+    for (change, expected) in [
+        (json!({}), json!([])),
+        (json!({"node_name": "b"}), json!(["node_name"])),
+        (json!({"bind_addr": "127.0.0.3"}), json!(["advertise_addr"])),
+        (json!({"ports": {"serf_lan": 9301, "dns": -1}}), json!(["LAN gossip", "DNS"])),
+    ] {
+        write(files.path(), "2.json", change);
+        let output = run(consul, &["migrate", "check", "-format=json", &config_dir]);
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let names = report["Problems"].as_array().unwrap().iter().map(|problem| problem["Name"].clone());
+        assert_eq!(names.collect::<Value>(), expected, "{report}");
+    }
+}
+
+#[test]
 fn rehearsal_names_differing_checks_and_runs_no_script() {
     let routes = vec![("/up", 200, Vec::new()), ("/down", 500, b"hunter2".to_vec())];
     let target = serve(TcpListener::bind("127.0.0.1:0").unwrap(), routes);

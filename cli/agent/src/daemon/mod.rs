@@ -46,7 +46,7 @@ use crate::support::signals::{ENDING, Signals, go_name};
 use crate::version::{VERSION, consul_version, is_named_consul};
 #[doc(hidden)]
 pub use crate::{
-    configtest::{certificate_faults, engine_config},
+    configtest::{Placement, certificate_faults, engine_config, placement},
     plan::auto_join::check_cloud_entry,
     settings::reason_ignored,
 };

@@ -1,7 +1,7 @@
 //! Validates addresses and ports, and chooses defaults.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use lictor_core::discovery::{command_of, is_cloud_entry};
@@ -9,6 +9,7 @@ use lictor_http::listener::SocketPermissions;
 use nix::unistd::{Group, User};
 
 use super::auto_join::check_cloud_entry;
+use super::interfaces::{self, default_route_address, is_private, private_addresses};
 use crate::settings::{AddressTemplate, PartialConfig};
 
 /// An address on which the HTTP API is served.
@@ -66,7 +67,7 @@ pub(super) struct AdvertisedAddresses {
 }
 
 impl PeerAddresses {
-    pub(crate) fn of(config: &PartialConfig) -> Result<Self, String> {
+    pub(crate) fn of(config: &PartialConfig, warnings: &mut Vec<String>) -> Result<Self, String> {
         let bind = ip("bind address", config.bind_addr.as_deref())?;
         let own = ip("advertise address", config.advertise_addr.as_deref())?;
         let bind = bind.unwrap_or(match own {
@@ -74,7 +75,7 @@ impl PeerAddresses {
             Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
             _ => Ipv4Addr::UNSPECIFIED.into(),
         });
-        let advertise = advertised(own, bind)?;
+        let advertise = advertised(own, bind, warnings)?;
         let gossip_ip = ip("serf_lan bind address", config.serf_lan_bind.as_deref())?;
         let gossip_port = config.serf_lan_port()? as u16;
         // If gossip is bound to a specific address, advertise that address unless `advertise_addr` is set.
@@ -118,13 +119,12 @@ fn socket_address(purpose: &str, text: Option<&str>) -> Result<Option<SocketAddr
 }
 
 /// Returns the address to advertise. This is `advertise` if it is set, and otherwise `bind`. If `bind` is a wildcard
-/// address, returns the source address of the default route.
-fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String> {
+/// address, selects one of this machine's addresses.
+fn advertised(advertise: Option<IpAddr>, bind: IpAddr, warnings: &mut Vec<String>) -> Result<IpAddr, String> {
     let chosen = match advertise {
         Some(address) => address,
         None if !bind.is_unspecified() => bind,
-        None => default_route_address(bind)
-            .ok_or_else(|| "cannot determine the address to advertise: set -advertise or -bind".to_owned())?,
+        None => select(default_route_address(bind), &private_addresses(interfaces::addresses(), bind), warnings)?,
     };
     match chosen.is_unspecified() {
         true => Err(format!(
@@ -135,13 +135,27 @@ fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String>
     }
 }
 
-/// Returns the source address of the default route. This function finds it by connecting a UDP socket to an address
-/// from a reserved documentation range. No packet is sent.
-pub(super) fn default_route_address(bind: IpAddr) -> Option<IpAddr> {
-    let target = if bind.is_ipv4() { "192.0.2.1:9" } else { "[2001:db8::1]:9" };
-    let socket = UdpSocket::bind(SocketAddr::new(bind, 0)).ok()?;
-    socket.connect(target).ok()?;
-    socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
+/// Selects `routed`, the source address of the default route, or else the only private address.
+fn select(routed: Option<IpAddr>, private: &[IpAddr], warnings: &mut Vec<String>) -> Result<IpAddr, String> {
+    let listed = private.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" or ");
+    match (routed, private) {
+        (Some(address), _) => {
+            // Consul prefers the private address, but an upgrade must not move an existing agent.
+            if !is_private(address) && !private.is_empty() {
+                warnings.push(format!(
+                    "advertising the public address {address} of the default route: set advertise_addr to {listed} \
+                     to use the private network, or to {address} to keep this address"
+                ));
+            }
+            Ok(address)
+        }
+        (None, [only]) => Ok(*only),
+        (None, []) => Err("cannot determine the address to advertise: set -advertise or -bind".to_owned()),
+        (None, _) => Err(format!(
+            "cannot determine the address to advertise, because this machine has several private addresses and no \
+             default route: set -advertise or -bind to {listed}"
+        )),
+    }
 }
 
 /// Parses the space-separated addresses for HTTP or HTTPS. Returns an empty list if the port is disabled.
@@ -220,6 +234,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn default_route_comes_before_the_only_private_address() {
+        let [public, first, second] = [[203, 0, 113, 7], [10, 0, 0, 1], [172, 17, 0, 1]].map(IpAddr::from);
+        let mut warnings = Vec::new();
+        assert_eq!(select(Some(second), &[first, second], &mut warnings), Ok(second));
+        assert_eq!(select(Some(public), &[], &mut warnings), Ok(public));
+        assert_eq!(select(None, &[first], &mut warnings), Ok(first));
+        assert!(select(None, &[first, second], &mut warnings).unwrap_err().contains("10.0.0.1 or 172.17.0.1"));
+        assert!(select(None, &[], &mut warnings).is_err());
+        assert!(warnings.is_empty());
+
+        assert_eq!(select(Some(public), &[first], &mut warnings), Ok(public));
+        assert!(warnings[0].contains("203.0.113.7") && warnings[0].contains("advertise_addr to 10.0.0.1"));
+    }
+
+    #[test]
     fn http_accepts_several_addresses_or_none() {
         let http = |addr: &str, port| api_addresses(addr, port).unwrap();
         let tcp = |text: &str| Address::Tcp(text.parse().unwrap());
@@ -263,7 +292,7 @@ mod tests {
     fn default_bind_address_has_the_advertised_family() {
         for (advertise, bind) in [("2001:db8::1", "::"), ("192.0.2.1", "0.0.0.0")] {
             let config = PartialConfig { advertise_addr: Some(advertise.into()), ..PartialConfig::default() };
-            assert_eq!(PeerAddresses::of(&config).unwrap().bind.to_string(), bind);
+            assert_eq!(PeerAddresses::of(&config, &mut Vec::new()).unwrap().bind.to_string(), bind);
         }
     }
 }

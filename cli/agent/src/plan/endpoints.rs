@@ -24,7 +24,7 @@ pub(super) struct Endpoints {
 
 impl Endpoints {
     pub(super) fn of(config: &PartialConfig, node: &Node, warnings: &mut Vec<String>) -> Result<Self, String> {
-        let peers = PeerAddresses::of(config)?;
+        let peers = PeerAddresses::of(config, warnings)?;
         let client_addr = config.client_addr()?;
         let http = api_addresses(config.http_addr.as_ref().unwrap_or(&client_addr), config.http_port()?)?;
         let domain = config.domain()?;

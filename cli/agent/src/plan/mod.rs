@@ -10,6 +10,7 @@ mod endpoints;
 mod engine;
 mod exec;
 mod gossip;
+mod interfaces;
 mod limits;
 mod node;
 mod role;

@@ -60,7 +60,7 @@ mod tests {
         let plan = |config: &PartialConfig, advertise_addr_wan| {
             let advertise_addr = text("10.0.0.1");
             let config = PartialConfig { advertise_addr, advertise_addr_wan, ..config.clone() };
-            super::plan(&config, &PeerAddresses::of(&config).unwrap())
+            super::plan(&config, &PeerAddresses::of(&config, &mut Vec::new()).unwrap())
         };
         let default = plan(&PartialConfig::default(), None).unwrap().unwrap();
         assert_eq!((default.bind, default.is_required), ("0.0.0.0:8302".parse().unwrap(), false));

@@ -174,7 +174,7 @@ settings! {
         /// IP address that other agents use to reach this agent. Set it if other agents cannot use `bind_addr`, for
         /// example because of NAT.
         advertise_addr: AddressTemplate, default "`bind_addr`, or, if that is 0.0.0.0, the address of the interface \
-            with the default route", "-advertise=<address>";
+            with the default route, or else the only private address", "-advertise=<address>";
         /// Space-separated IP addresses on which the agent serves HTTP, HTTPS and DNS. Use `unix:///path` for a Unix
         /// socket. `0.0.0.0` serves only IPv4, and `0.0.0.0 ::` also IPv6.
         client_addr: AddressTemplate = "127.0.0.1".into(), "-client=<address>";

@@ -4,8 +4,8 @@
 use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::InterfaceAddress;
 use super::run::Value;
+use crate::plan::interfaces::{InterfaceAddress, is_private};
 use crate::support::regexp;
 
 /// Evaluates the address template function `name`. `machine` holds the addresses of the local network interfaces.
@@ -325,15 +325,6 @@ fn is_within(address: IpAddr, network: &str) -> Result<bool, String> {
     };
     let mask = u128::MAX.checked_shl(128_u32.saturating_sub(prefix)).unwrap_or_default();
     Ok(base.is_ipv4() == address.is_ipv4() && bits(base) & mask == bits(address) & mask)
-}
-
-/// Returns whether an address is in a private range.
-fn is_private(address: IpAddr) -> bool {
-    match address {
-        // 100.64.0.0/10 is the shared address space for carrier-grade NAT.
-        IpAddr::V4(address) => address.is_private() || address.octets()[0] == 100 && address.octets()[1] & 0xC0 == 64,
-        IpAddr::V6(address) => address.is_unique_local(),
-    }
 }
 
 /// Returns whether routers forward packets to an address.

@@ -10,58 +10,15 @@ mod functions;
 mod run;
 mod syntax;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
-use nix::ifaddrs::getifaddrs;
-use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::SockaddrStorage;
 use run::Runner;
 
-use super::addresses::default_route_address;
+use super::interfaces::{InterfaceAddress, addresses};
 use crate::settings::PartialConfig;
-
-/// An address of one of this machine's network interfaces.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct InterfaceAddress {
-    interface: String,
-    address: IpAddr,
-    /// The length of the network prefix in bits.
-    prefix: u8,
-    is_up: bool,
-    /// Whether the default route uses this address.
-    is_default: bool,
-}
 
 /// Expands the templates in all address settings.
 pub(super) fn filled(mut config: PartialConfig) -> Result<PartialConfig, String> {
     config.fill_templates(|text| fill(text, &addresses()))?;
     Ok(config)
-}
-
-/// Returns the addresses of this machine.
-fn addresses() -> Vec<InterfaceAddress> {
-    let default =
-        [default_route_address(Ipv4Addr::UNSPECIFIED.into()), default_route_address(Ipv6Addr::UNSPECIFIED.into())];
-    let ip = |address: &SockaddrStorage| {
-        let v4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
-    };
-    let found = getifaddrs().into_iter().flatten().filter_map(|found| {
-        let address = ip(found.address.as_ref()?)?;
-        let prefix = match found.netmask.as_ref().and_then(ip) {
-            Some(IpAddr::V4(mask)) => mask.to_bits().count_ones(),
-            Some(IpAddr::V6(mask)) => mask.to_bits().count_ones(),
-            None => 0,
-        };
-        Some(InterfaceAddress {
-            interface: found.interface_name,
-            address,
-            prefix: u8::try_from(prefix).unwrap_or_default(),
-            is_up: found.flags.contains(InterfaceFlags::IFF_UP),
-            is_default: default.contains(&Some(address)),
-        })
-    });
-    found.collect()
 }
 
 /// The placeholder output of a template that matches no address. This string cannot occur in a setting.
