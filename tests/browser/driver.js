@@ -9,7 +9,8 @@ const axe = fs.readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 const [executablePath, timeout] = process.argv.slice(2);
 
 async function main() {
-  const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
+  const args = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP *.test 127.0.0.1"];
+  const browser = await chromium.launch({ executablePath, args });
   const tabs = [];
 
   const commands = {

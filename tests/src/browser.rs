@@ -1,5 +1,5 @@
 //! Runs headless Chromium in an isolated network namespace, for tests of web pages. `tests/browser/driver.js` controls
-//! the browser through `playwright-core`.
+//! the browser through `playwright-core`. All names under `.test` resolve to 127.0.0.1.
 //!
 //! The browser needs `chromium` and `node` on the `PATH`, the packages `playwright-core` and `axe-core` on the
 //! `NODE_PATH`, and permission to create network namespaces. `.ci/run` installs the programs and packages.

@@ -42,10 +42,19 @@ pub(crate) enum Sender {
     ForeignName,
 }
 
+/// The kind of listener on which a request has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listener {
+    /// A listener without TLS.
+    Plain,
+    /// A listener that may use TLS.
+    Other,
+}
+
 /// Classifies the sender of a request by its headers. `names` are the host names that browsers may use for this agent,
 /// in addition to IP addresses and `localhost`. `is_own_host` is set if the cluster's DNS gives the request's host
 /// name to this agent. Unlike `names`, such a name does not make the pages on its other ports trusted.
-pub(crate) fn sender(headers: &HeaderMap, names: &[String], is_own_host: bool) -> Sender {
+pub(crate) fn sender(headers: &HeaderMap, names: &[String], listener: Listener, is_own_host: bool) -> Sender {
     if !headers.keys().any(|name| BROWSER_HEADERS.contains(name)) {
         return Sender::User;
     }
@@ -61,13 +70,23 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String], is_own_host: bool) -
     if matches!(site, Some("cross-site" | "same-site")) {
         return if has_own_name && text(&DESTINATION) == Some("document") { Sender::Link } else { Sender::Page };
     }
+
+    // Browsers send `Sec-Fetch-Site` only to secure origins, and a page cannot set it. On a plain listener, it therefore
+    // shows that the name is local, or that a proxy has a certificate for it. On the agent's own TLS listener, the user
+    // may have dismissed a warning about a rebound name. Forwarding headers prove nothing: any page can set them.
+    let is_proxied = listener == Listener::Plain && matches!(site, Some("none" | "same-origin"));
+    // A proxy may rewrite `Host`, but the browser has already compared the origins.
+    let is_own =
+        |page: &str| is_this_host(page) || is_proxied && site == Some("same-origin") && page.starts_with("https://");
+
     let pages = || [ORIGIN, REFERER].into_iter().filter_map(|name| text(&name));
-    let (is_own_page, is_foreign_page) = (pages().any(is_this_host), pages().any(|page| !is_this_host(page)));
+    let is_own_page = pages().any(is_own);
+    let is_foreign_page = !pages().all(is_own);
     let is_browser = site.is_some()
         || is_own_page
         || headers.contains_key(ACCEPT_LANGUAGE)
             && text(&USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"));
-    if is_browser && !has_own_name {
+    if is_browser && !has_own_name && !is_proxied {
         return Sender::ForeignName;
     }
     let is_wanted = site.is_some() || is_own_page;
@@ -110,9 +129,13 @@ mod tests {
     use super::*;
 
     fn sent(headers: &[(&str, &str)]) -> Sender {
+        sent_to(Listener::Plain, headers)
+    }
+
+    fn sent_to(listener: Listener, headers: &[(&str, &str)]) -> Sender {
         let headers =
             headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
-        sender(&headers.collect::<HeaderMap>(), &["agent.example".to_owned()], false)
+        sender(&headers.collect::<HeaderMap>(), &["agent.example".to_owned()], listener, false)
     }
 
     #[test]
@@ -153,7 +176,25 @@ mod tests {
         }
         let same =
             [("host", "evil.example:8500"), ("origin", "http://evil.example:8500"), ("sec-fetch-site", "same-origin")];
-        assert_eq!(sent(&same), Sender::ForeignName);
+        assert_eq!(sent_to(Listener::Other, &same), Sender::ForeignName);
+    }
+
+    #[test]
+    fn https_proxy_is_recognized_only_by_the_browsers_own_header() {
+        let (host, origin) = (("host", "proxy.example"), ("origin", "https://proxy.example"));
+        let site = |value| ("sec-fetch-site", value);
+        assert_eq!(sent(&[host, site("none")]), Sender::User);
+        assert_eq!(sent(&[host, origin, site("same-origin")]), Sender::User);
+        assert_eq!(sent(&[("host", "upstream:8500"), origin, site("same-origin")]), Sender::User);
+
+        assert_eq!(sent(&[host, ("origin", "https://other.example"), site("none")]), Sender::Browser);
+        assert_eq!(sent(&[host, origin, site("same-site")]), Sender::Page);
+        assert_eq!(sent(&[host, origin, site("unknown")]), Sender::ForeignName);
+        for forwarding in
+            [("x-forwarded-proto", "https"), ("x-forwarded-host", "localhost"), ("forwarded", "proto=https")]
+        {
+            assert_eq!(sent(&[host, origin, forwarding]), Sender::ForeignName);
+        }
     }
 
     #[test]

@@ -189,6 +189,16 @@ pub fn failed<B: From<Bytes>>(error: &Error) -> http::Response<B> {
 #[derive(Clone, Debug)]
 pub struct Reason(pub Error);
 
+/// The reason why a browser's request was refused, stored in the response's extensions for logging.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RefusedBrowser {
+    /// The host name by which the browser has addressed the agent.
+    pub host: String,
+    /// The body of the response.
+    pub text: &'static str,
+}
+
 /// Returns the response to a failed read. Its headers report index 0 and no known leader.
 pub(crate) fn failed_read(error: &Error) -> HttpResponse {
     let mut response = failed(error);

@@ -14,14 +14,14 @@ use lictor_core::api::agent::CheckDefinition;
 use lictor_core::api::{self, Call};
 use lictor_core::registrations::{CommandPolicy, LocalUser};
 
-use crate::cross_origin::{self, Sender};
+use crate::cross_origin::{self, Listener, Sender};
 use crate::endpoints::agent::ready;
 use crate::endpoints::mesh;
 use crate::form::{ApiCall, Form, Parsed, Route, ServerTask, Unparsed};
 use crate::options::Options;
 use crate::params::Params;
 use crate::question::Question;
-use crate::response::{self, HttpResponse, Refusal};
+use crate::response::{self, HttpResponse, Refusal, RefusedBrowser};
 use crate::routes::{self, Found};
 use crate::{path, read_params};
 
@@ -46,13 +46,21 @@ const READ_ONLY: &str =
 pub struct Peer {
     ip: Option<IpAddr>,
     is_local: bool,
+    listener: Listener,
 }
 
 impl Peer {
     /// Creates a peer with an optional IP address. `is_local` is true if the client runs on the agent's machine.
     #[must_use]
     pub const fn new(ip: Option<IpAddr>, is_local: bool) -> Self {
-        Self { ip, is_local }
+        Self { ip, is_local, listener: Listener::Other }
+    }
+
+    /// States whether the connection uses TLS. Browsers behind an HTTPS proxy may use any host name, but only on a
+    /// connection that is known to have no TLS.
+    #[must_use]
+    pub const fn with_tls(self, has_tls: bool) -> Self {
+        Self { listener: if has_tls { Listener::Other } else { Listener::Plain }, ..self }
     }
 
     /// Creates a peer that runs on the agent's machine and has no IP address.
@@ -179,7 +187,8 @@ impl Api {
     #[inline]
     pub fn head(&self, parts: Parts, peer: Peer) -> Head {
         let Parts { method, uri, headers, .. } = parts;
-        let (token, sender) = (token(&headers), cross_origin::sender(&headers, &self.options.allowed_hosts, false));
+        let token = token(&headers);
+        let sender = cross_origin::sender(&headers, &self.options.allowed_hosts, peer.listener, false);
         Head { method, uri, headers, token, sender, peer }
     }
 
@@ -191,7 +200,7 @@ impl Api {
         if !matches!(head.sender, Sender::ForeignName | Sender::Page) {
             return None;
         }
-        let sender = cross_origin::sender(&head.headers, &self.options.allowed_hosts, true);
+        let sender = cross_origin::sender(&head.headers, &self.options.allowed_hosts, head.peer.listener, true);
         let host = cross_origin::host(&head.headers).filter(|_| sender != head.sender)?;
         let Head { method, uri, headers, token, peer, .. } = head;
         let verified = Head {
@@ -214,9 +223,11 @@ impl Api {
     pub fn path<'h>(&self, head: &'h Head) -> Result<Cow<'h, [u8]>, Box<HttpResponse>> {
         let refuse = |refusal: Refusal| Err(Box::new(refusal.into_response()));
         match head.sender {
-            Sender::Page => return refuse(forbidden(CROSS_ORIGIN)),
-            Sender::ForeignName => return refuse(forbidden(HOST_NOT_ALLOWED)),
-            Sender::Browser | Sender::Link if head.method != Method::GET => return refuse(forbidden(CROSS_ORIGIN)),
+            Sender::Page => return Err(refuse_browser(head, CROSS_ORIGIN)),
+            Sender::ForeignName => return Err(refuse_browser(head, HOST_NOT_ALLOWED)),
+            Sender::Browser | Sender::Link if head.method != Method::GET => {
+                return Err(refuse_browser(head, CROSS_ORIGIN));
+            }
             Sender::User | Sender::Browser | Sender::Link => {}
         }
         let path = head.uri.path();
@@ -242,7 +253,7 @@ impl Api {
     #[inline]
     pub fn route<'r>(&self, head: &'r Head, path: &'r [u8]) -> Result<Routed<'r>, Box<HttpResponse>> {
         let response = match routes::find(&head.method, path) {
-            _ if head.sender == Sender::Link => forbidden(CROSS_ORIGIN).into_response(),
+            _ if head.sender == Sender::Link => return Err(refuse_browser(head, CROSS_ORIGIN)),
             Found::Route(route, name) => {
                 let params = Params::parse(head.query());
                 match mesh::check_scope(route, &params, &head.headers) {
@@ -370,6 +381,15 @@ impl Api {
             options: Arc::clone(&self.options),
         })
     }
+}
+
+/// Returns the response to a browser's forbidden request, with the host name for the log.
+#[cold]
+fn refuse_browser(head: &Head, text: &'static str) -> Box<HttpResponse> {
+    let host = cross_origin::host(&head.headers).map(|host| host.host().to_owned()).unwrap_or_default();
+    let mut response: HttpResponse = forbidden(text).into_response();
+    response.extensions_mut().insert(RefusedBrowser { host, text });
+    Box::new(response)
 }
 
 /// Returns the token from the `X-Consul-Token` header. Falls back to the `Authorization` header, which newer clients

@@ -144,7 +144,7 @@ impl Handler {
             length: text(&CONTENT_LENGTH).and_then(|length| length.parse().ok()),
             expects_continue: text(&EXPECT).is_some_and(|expect| expect.eq_ignore_ascii_case("100-continue")),
         };
-        let head = self.api.head(parts, Peer::new(client.ip, client.is_local));
+        let head = self.api.head(parts, Peer::new(client.ip, client.is_local).with_tls(client.is_encrypted));
         Arrival { head, announced, client }
     }
 

@@ -13,6 +13,7 @@ use crate::response::{self, HttpResponse};
 use crate::unknown_tokens::UnknownTokens;
 use lictor_api::params::Params;
 use lictor_api::path;
+use lictor_api::response::RefusedBrowser;
 
 /// The length limits in a log line, in bytes. The method, the path and the error text each have a limit.
 const METHOD_BYTES: usize = 16;
@@ -53,7 +54,7 @@ impl RequestLog {
         let reason = response.extensions().get::<response::Reason>().map(|reason| &reason.0);
         let is_repeated = reason == Some(&Error::UnknownToken) && !self.unknown_tokens.count(client.ip);
         if (has_failed || is_refused) && !is_repeated {
-            let reason = reason.map_or_else(|| "see the response body".to_owned(), ToString::to_string);
+            let reason = reason.map_or_else(|| describe_refusal(response), ToString::to_string);
             let reason = redact(&reason, &[token.unwrap_or_default(), &in_query, &in_path]);
             let line =
                 format!("http: Request {method} {path}, error: {} from={client}", truncate(&reason, REASON_BYTES));
@@ -70,6 +71,14 @@ impl RequestLog {
         } else {
             debug!("http: {method} {path} {} ({elapsed:?}) from={client}", status.as_u16());
         }
+    }
+}
+
+/// Describes a failure that did not come from the agent.
+fn describe_refusal(response: &HttpResponse) -> String {
+    match response.extensions().get::<RefusedBrowser>() {
+        Some(RefusedBrowser { host, text, .. }) => format!("refused for the host {host:?}: {text}"),
+        None => "see the response body".to_owned(),
     }
 }
 

@@ -78,6 +78,7 @@ mod ui_actions;
 mod ui_actions_keys;
 mod ui_browser;
 mod ui_overview;
+mod ui_proxy;
 mod upgrade;
 mod wan;
 mod warnings;

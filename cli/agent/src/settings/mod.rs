@@ -212,7 +212,7 @@ settings! {
         /// Serves the web UI at `/ui/`.
         ui as "ui_config.enabled" | "ui": bool, default "false, or true with `-dev`", "-ui";
         /// Host names that web browsers may use to reach the API, besides `localhost` and the agent's own names. The
-        /// agent rejects browser requests for other host names, to prevent DNS rebinding.
+        /// agent rejects browser requests for other host names, except from an HTTPS proxy, to prevent DNS rebinding.
         http_allowed_hosts: Vec<String>;
         /// Path prefixes to block, such as `/v1/acl`. Every request for a blocked path gets status 403.
         block_endpoints as "http_config.block_endpoints": Vec<String>;
