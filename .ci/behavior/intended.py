@@ -51,6 +51,24 @@ INTENDED = [
         r"body\[((app|private)/\S*[^/]\] disappears|\S+/\] appears)",
         "Consul's spelling ?seperator was ignored, so the keys below the separator were listed.",
     ),
+    *(
+        Intended(
+            release,
+            r"GET /v1/health/service/\w+\?passing=false",
+            r"body\[[^]]+\] appears",
+            "?passing=false hid the instances that are not passing.",
+        )
+        for release in ("0.4.0", "0.5.0")
+    ),
+    *(
+        Intended(
+            release,
+            r"GET /v1/operator/autopilot/(health|state)\b.*|lictor operator autopilot state\b.*",
+            r'(body|output)\.Servers.+\.Version changes from "" to "1\.10\.0"',
+            "Autopilot reported no version.",
+        )
+        for release in ("0.4.0", "0.5.0")
+    ),
     Intended(
         "0.4.0",
         r"GET /v1/health/service/\w+\?(sg|sameness-group)=\w+",

@@ -183,10 +183,15 @@ fn format_health(health: &ClusterHealth) -> String {
             (false, true) => "voter",
             (false, false) => "non-voter",
         };
+        let version = match &server.lictor_version {
+            Some(release) => text(&format!("{} (Lictor {release})", server.version)),
+            None => text(&server.version),
+        };
         let _ = writeln!(out, "    {}", text(&server.id));
         let rows = [
             ("Name", text(&server.name)),
             ("Address", text(&server.address)),
+            ("Version", version),
             ("Status", status.to_owned()),
             ("Node Status", text(&server.serf_status)),
             ("Healthy", server.healthy.to_string()),

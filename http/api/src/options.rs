@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use lictor_core::id::PeerId;
 use lictor_core::identity::NotReady;
 use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value};
@@ -72,6 +73,11 @@ pub trait Process: fmt::Debug + Send + Sync {
 
     /// Returns the current rules for requests that run commands, or `None` if all local users are trusted alike.
     fn command_policy(&self) -> Option<CommandPolicy> {
+        None
+    }
+
+    /// Returns the release that a server runs, according to the agent's latest view.
+    fn release_of(&self, _server: PeerId) -> Option<String> {
         None
     }
 

@@ -133,9 +133,15 @@ impl Question {
     #[must_use]
     pub fn convert(&self, reply: &Reply, room: Room<'_>) -> HttpResponse {
         let options = &*self.options;
-        let target = Target { layout: self.layout, room, datacenter: &self.datacenter, clock: options.clock };
+        let target =
+            Target { layout: self.layout, room, datacenter: &self.datacenter, clock: options.clock, releases: &[] };
         let asked = self.call.datacenter.as_deref();
         match reply {
+            Ok(Response::Health(health)) => {
+                let release_of = |id| Some((id, options.process.as_ref()?.release_of(id)?));
+                let releases: Vec<_> = health.servers.iter().filter_map(|server| release_of(server.id)).collect();
+                respond(reply, self.shape, Target { releases: &releases, ..target }, options)
+            }
             Ok(response)
                 if options.translates_addresses && response.is_from_other_datacenter(asked, &options.datacenter) =>
             {

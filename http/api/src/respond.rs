@@ -99,7 +99,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         Response::Inbox(inbox) => response::json(&ExecInboxJson::from(*inbox), target),
         Response::Collected(pieces) => response::json(&exec::output::pieces(pieces), target),
         Response::Health(health) => {
-            let mut response = response::json(&ClusterHealthJson::new(health, target.now()), target);
+            let mut response = response::json(&ClusterHealthJson::new(health, target), target);
             if !health.healthy {
                 *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
             }

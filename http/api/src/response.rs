@@ -11,6 +11,7 @@ use lictor_core::api::history::Problem;
 use lictor_core::api::{Error, ReadMeta};
 use lictor_core::error::Busy;
 use lictor_core::hcl::TooDeep;
+use lictor_core::id::PeerId;
 pub use lictor_types::APPLIED;
 use serde::Serialize;
 
@@ -105,6 +106,8 @@ pub struct Target<'m> {
     pub(crate) datacenter: &'m str,
     /// The wall clock. If it is `None`, the time is always the Unix epoch.
     pub(crate) clock: Option<fn() -> SystemTime>,
+    /// The known releases of the servers in a health report.
+    pub(crate) releases: &'m [(PeerId, String)],
 }
 
 impl<'m> Target<'m> {

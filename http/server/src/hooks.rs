@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
 use lictor_core::api::Error;
+use lictor_core::id::PeerId;
 use lictor_core::identity::NotReady;
 use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value, json};
@@ -29,6 +30,7 @@ type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
 type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Readiness = dyn Fn() -> Result<(), NotReady> + Send + Sync;
+type Release = dyn Fn(PeerId) -> Option<String> + Send + Sync;
 type Switch = dyn Fn() -> bool + Send + Sync;
 type Commands = dyn Fn() -> CommandPolicy + Send + Sync;
 type HostName = dyn Fn(&str) -> BoxFuture<'static, Result<bool, Error>> + Send + Sync;
@@ -45,6 +47,7 @@ pub struct Hooks {
     debug_config: Option<Arc<DebugConfig>>,
     statistics: Option<Arc<DebugConfig>>,
     readiness: Option<Arc<Readiness>>,
+    release: Option<Arc<Release>>,
     host_name: Option<Arc<HostName>>,
     remote_exec: Option<Arc<Switch>>,
     remote_scripts: Option<Arc<Switch>>,
@@ -131,6 +134,12 @@ impl Hooks {
     #[must_use]
     pub fn on_statistics(self, sections: impl Fn() -> Map<String, Value> + Send + Sync + 'static) -> Self {
         Self { statistics: Some(Arc::new(sections)), ..self }
+    }
+
+    /// Sets the callback that returns a server's release, for autopilot's reports. The callback must not block.
+    #[must_use]
+    pub fn on_server_release(self, release: impl Fn(PeerId) -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { release: Some(Arc::new(release)), ..self }
     }
 
     /// Sets the callback that answers `/v1/agent/ready`. The callback must not block.
@@ -235,6 +244,10 @@ impl lictor_api::Process for Hooks {
 
     fn command_policy(&self) -> Option<CommandPolicy> {
         self.commands.as_ref().map(|policy| policy())
+    }
+
+    fn release_of(&self, server: PeerId) -> Option<String> {
+        self.release.as_ref().and_then(|release| release(server))
     }
 
     fn readiness(&self) -> Option<Result<(), NotReady>> {

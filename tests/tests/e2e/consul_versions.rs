@@ -46,9 +46,9 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "`?passing=false` in a health query",
-        lictor: "Ignores the value `false`, and returns only passing instances.",
-        other: "1.10 returns all instances.", source: Source::Documents,
-        request: "GET /v1/health/service/web?passing=false&token=root", answer: (200, "[]"),
+        lictor: "Returns all instances.",
+        other: "0.7.2 ignores the value.", source: Source::Today,
+        request: "GET /v1/health/service/web?passing=false&token=root", answer: (200, "critical"),
     },
     Row {
         subject: "An unknown field in a request body",

@@ -340,3 +340,16 @@ fn info_shows_the_agents_statistics() {
     let (status, wrong, _) = run(&agent, &["info", "-http-addr=127.0.0.1:1"]);
     assert!(status == 1 && wrong.starts_with("Error connecting to Lictor agent: dial tcp 127.0.0.1:1"), "{wrong}");
 }
+
+#[test]
+fn autopilot_reports_the_versions_of_each_server() {
+    let agent = Agent::dev();
+    agent.wait_for_catalog("");
+    let own = agent.get("/v1/agent/self").json();
+    let health = agent.get("/v1/operator/autopilot/health").json();
+    let state = agent.get("/v1/operator/autopilot/state").json();
+    for server in [&health["Servers"][0], &state["Servers"][state["Leader"].as_str().unwrap()]] {
+        assert_eq!(server["Version"], "1.10.0");
+        assert_eq!(server["LictorVersion"], own["Config"]["LictorVersion"].as_str().unwrap());
+    }
+}

@@ -180,10 +180,12 @@ impl Running {
         );
         let shown = debug_config.clone();
         let probed = runtime.handle();
+        let agent = runtime.handle();
         let (named, names) = (runtime.handle(), plan.dns.options.names.clone());
         let mut hooks = metrics
             .with_hooks(hooks(process.map(|process| process.log.clone()), requests))
             .on_readiness(move || probed.view().readiness(probed.clock().now()))
+            .on_server_release(move |server| agent.view().release_of(server).map(str::to_owned))
             .on_host_name(move |host| dns::is_own_name(&named, &names, host))
             .on_debug_config(move || shown.keys());
         if let Some(log) = audit_log {

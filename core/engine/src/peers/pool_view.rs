@@ -25,6 +25,8 @@ pub(crate) struct PoolView {
     pub(crate) coordinate: Coordinate,
     /// The node names of the known servers.
     pub(crate) names: BTreeMap<PeerId, String>,
+    /// The gossip tags of the known servers.
+    pub(crate) server_tags: BTreeMap<PeerId, Arc<crate::gossip::Tags>>,
     /// The servers that have failed.
     pub(crate) failed: BTreeSet<PeerId>,
     /// The newest protocol version that each member supports. Covers the live members of the LAN and WAN pools.

@@ -21,8 +21,8 @@ use crate::api::{
     Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, acl, agent, kv, operator, snapshot,
     status,
 };
-use crate::config::Config;
-use crate::id::Index;
+use crate::config::{BUILD_TAG, Config};
+use crate::id::{Index, PeerId};
 use crate::peers::pool_view::{PoolView, Section};
 use crate::raft::{Configuration, Position, Raft, SnapshotMeta, Status};
 use crate::services::registrations::Counts;
@@ -383,6 +383,12 @@ impl View {
     #[must_use]
     pub const fn servers(&self) -> &Arc<Configuration> {
         &self.members
+    }
+
+    /// Returns the release that a server of this datacenter advertises, such as `0.5.0`.
+    #[must_use]
+    pub fn release_of(&self, server: PeerId) -> Option<&str> {
+        self.pool_view.server_tags.get(&server)?.get(BUILD_TAG)?.split_whitespace().next()
     }
 
     /// Returns the index of the last log entry in this view.

@@ -24,8 +24,7 @@ pub(crate) fn service(form: Form<'_>) -> Parsing {
         read: form.params.read_options()?,
         name: required(form.name, "Missing service name")?,
         tag: form.params.first("tag").map(text),
-        // Only the presence of the parameter matters, as with the other read flags: `?passing=false` also enables the filter.
-        passing: form.params.has("passing"),
+        passing: form.params.is_enabled("passing"),
         filter: filter(form.params),
     };
     form.call(request, Shape::Read)

@@ -8,6 +8,7 @@ use lictor_core::id::{Index, PeerId};
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
+use crate::endpoints::agent::info::api_version;
 use crate::form::{Form, Parsing, Shape};
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
@@ -65,7 +66,7 @@ pub(crate) fn state(form: Form<'_>) -> Parsing {
     let shape = Shape::Own(|reply, target| {
         let Ok(Response::Health(health)) = reply else { return None };
         let servers = health.servers.iter().map(|server| {
-            let mut json = json!(ServerHealthJson::new(server, target.now()));
+            let mut json = json!(ServerHealthJson::new(server, target));
             json["NodeStatus"] = json["SerfStatus"].clone();
             json["NodeType"] = "voter".into();
             json["Status"] = if server.leader {
@@ -296,10 +297,9 @@ impl From<&Autopilot> for AutopilotJson {
 }
 
 impl<'h> ClusterHealthJson<'h> {
-    /// Converts the servers' health report to its JSON form. `now` is the current wall-clock time, which is needed to
-    /// compute `StableSince`.
-    pub(crate) fn new(health: &'h Health, now: SystemTime) -> Self {
-        let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, now)).collect();
+    /// Converts the servers' health report to its JSON form.
+    pub(crate) fn new(health: &'h Health, target: Target<'_>) -> Self {
+        let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, target)).collect();
         Self {
             healthy: health.healthy,
             failure_tolerance: health.failure_tolerance,
@@ -311,14 +311,17 @@ impl<'h> ClusterHealthJson<'h> {
 }
 
 impl<'h> ServerHealthJson<'h> {
-    fn new(server: &'h ServerHealth, now: SystemTime) -> Self {
-        let since = now.checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
+    fn new(server: &'h ServerHealth, target: Target<'_>) -> Self {
+        let release = target.releases.iter().find(|(id, _)| *id == server.id);
+        let since = target.now().checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
         Self {
             id: server.id.0,
             name: server.node.as_deref().unwrap_or(UNKNOWN),
             address: server.address,
             serf_status: if server.dead { "failed" } else { "alive" },
-            version: "",
+            // Consul takes this from the `build` tag, which is the same in all releases of Lictor.
+            version: api_version(),
+            lictor_version: release.map(|(_, release)| release.clone()),
             leader: server.leader,
             last_contact: duration::format(server.last_contact),
             last_term: server.last_term.0,
@@ -488,12 +491,19 @@ mod tests {
             stable_for: Duration::from_secs(60),
         };
         let all = Health { healthy: false, failure_tolerance: 0, servers: vec![server], write_failure: None };
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_480_000_060);
+        let releases =
+            [(8, "0.4.0"), (7, "0.5.0")].map(|(id, release)| (PeerId(Uuid::from_u128(id)), release.to_owned()));
+        let target = Target {
+            clock: Some(|| SystemTime::UNIX_EPOCH + Duration::from_secs(1_480_000_060)),
+            releases: &releases,
+            ..Target::default()
+        };
         assert_eq!(
-            text(&ClusterHealthJson::new(&all, now)),
+            text(&ClusterHealthJson::new(&all, target)),
             "{\"Healthy\":false,\"FailureTolerance\":0,\"Servers\":[{\
              \"ID\":\"00000000-0000-0000-0000-000000000007\",\"Name\":\"a\",\"Address\":\"10.0.0.1:8300\",\
-             \"SerfStatus\":\"failed\",\"Version\":\"\",\"Leader\":false,\"LastContact\":\"1.5s\",\"LastTerm\":3,\
+             \"SerfStatus\":\"failed\",\"Version\":\"1.10.0\",\"LictorVersion\":\"0.5.0\",\
+             \"Leader\":false,\"LastContact\":\"1.5s\",\"LastTerm\":3,\
              \"LastIndex\":9,\"Healthy\":false,\"Voter\":true,\"StableSince\":\"2016-11-24T15:06:40Z\"}],\"Writes\":\"at-risk\"}"
         );
     }

@@ -154,10 +154,17 @@ async fn read_parameters_are_passed_to_the_agent() {
         read: ReadOptions { index: Index(5), ..ReadOptions::default() },
     };
     assert_eq!(call, Call { datacenter: Some("dc2".into()), token: None, request: Request::Catalog(request) });
-    let call = call_for("/v1/health/service/s?passing=false").await;
-    let Request::Health(health::Request::Service { passing: true, tag: None, .. }) = call.request else {
-        panic!("{call:?}")
-    };
+    for (values, expected) in
+        [(["0", "f", "F", "false", "FALSE", "False"], false), (["", "1", "true", "no", "off", "fAlse"], true)]
+    {
+        for value in values {
+            let call = call_for(&format!("/v1/health/service/s?passing={value}")).await;
+            let Request::Health(health::Request::Service { passing, tag: None, .. }) = call.request else {
+                panic!("{call:?}")
+            };
+            assert_eq!(passing, expected, "{value}");
+        }
+    }
     assert_eq!(call_for("/v1/catalog/datacenters?dc=nosuch").await.datacenter, None);
     for (target, why) in [
         ("/v1/catalog/service/", "Missing service name"),

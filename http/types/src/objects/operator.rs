@@ -88,8 +88,10 @@ object! {
         "Address" address: String => SocketAddr,
         /// The gossip status, such as `alive`.
         "SerfStatus" serf_status: String => &'a str,
-        /// The server's version. Always empty in Lictor.
+        /// The version of Consul's API that the server serves.
         "Version" version: String => &'a str,
+        /// The server's release, if the queried agent is in the same datacenter. Consul does not have this field.
+        "LictorVersion" [skip_serializing_if = "Omit::is_empty"] lictor_version: Option<String>,
         /// Whether the server is the leader.
         "Leader" leader: bool,
         /// The time since the last contact with the leader, such as `12ms`.

@@ -1,6 +1,7 @@
 //! Builds the read-only view of the gossip pools that statistics, autopilot and API clients use.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::parsed_tags::ParsedTags;
 use super::wan::Wan;
@@ -45,6 +46,7 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
 pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: &mut ParsedTags) -> PoolView {
     let us = gossip.member(gossip.name().as_str()).expect("the local agent is always a member of its gossip pool");
     let (mut names, mut failed, mut live_servers) = (BTreeMap::new(), BTreeSet::new(), 0);
+    let mut server_tags = BTreeMap::new();
     let servers = parsed.servers(gossip, &config.datacenter);
     let expected_servers = expected_servers(config, gossip, &servers);
     for ServerInfo { id, name, status, .. } in servers {
@@ -52,6 +54,7 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: 
         // A renamed server appears under two names. Prefer the live member.
         if status.is_live() || !names.contains_key(&id) {
             names.insert(id, name.to_string());
+            server_tags.extend(gossip.member(name.as_str()).map(|server| (id, Arc::clone(&server.tags))));
             if status == gossip::Status::Failed {
                 failed.insert(id)
             } else {
@@ -66,6 +69,7 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: 
         member: member(us),
         coordinate: gossip.coordinate().clone(),
         names,
+        server_tags,
         failed,
         protocols: parsed.protocols(gossip, wan.map(|wan| &wan.gossip)),
         live_servers,

@@ -38,7 +38,7 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
 
 /// Returns the version of Consul's API that the agent serves. Clients use the version to decide which features they can
 /// use.
-fn api_version() -> &'static str {
+pub(crate) fn api_version() -> &'static str {
     COMPATIBLE_BUILD.split_once(':').map_or(COMPATIBLE_BUILD, |(version, _)| version)
 }
 
