@@ -5,9 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
+use lictor_agent::support::ready_file;
 use lictor_core::duration;
 
-use crate::client::{AgentOptions, Client, Error};
+use crate::client::{AgentOptions, Client, Error, go_boolean};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 
@@ -45,17 +46,36 @@ pub(crate) fn run(args: Args) -> ExitCode {
 }
 
 fn wait(args: Args) -> Result<(), Error> {
-    let client = Client::of_agent(args.client)?;
-    let api = client.api().clone().with_timeout(Some(TIMEOUT));
+    let Args { client: options, wait } = args;
+    let mut address = published_address();
+    let mut client = Client::of_agent(options.clone().or_address(address.clone()))?;
     let start = Instant::now();
     loop {
+        let api = client.api().clone().with_timeout(Some(TIMEOUT));
         match client.call(|_| api.agent().ready()) {
-            Err(error) if error.is_transient() && start.elapsed() < args.wait.unwrap_or_default() => {
-                thread::sleep(POLL);
-            }
+            Err(error) if error.is_transient() && start.elapsed() < wait.unwrap_or_default() => thread::sleep(POLL),
             result => return result,
         }
+
+        // The agent may have started in the meantime.
+        let latest = published_address();
+        if latest != address {
+            address = latest;
+            client = Client::of_agent(options.clone().or_address(address.clone()))?;
+        }
     }
+}
+
+/// Returns the API's address from the agent's address file. Prefers HTTP, which needs no certificates.
+fn published_address() -> Option<String> {
+    let content = ready_file::read(&ready_file::address_file()?)?;
+    let wants_tls = std::env::var("CONSUL_HTTP_SSL").is_ok_and(|value| go_boolean(&value) == Some(true));
+    if let Some(address) = content["http"].as_str().filter(|_| !wants_tls) {
+        return Some(address.to_owned());
+    }
+
+    let address = content["https"].as_str()?;
+    Some(if address.starts_with("unix://") { address.to_owned() } else { format!("https://{address}") })
 }
 
 fn describe(error: &Error) -> String {

@@ -110,6 +110,19 @@ pub struct AgentOptions {
     pub(super) rpc_addr: Option<String>,
 }
 
+impl AgentOptions {
+    /// Selects `address`, unless an option or an environment variable names the agent's address.
+    #[must_use]
+    pub fn or_address(mut self, address: Option<String>) -> Self {
+        let has_option = self.agent.http_addr.iter().chain(&self.rpc_addr).any(|given| !given.is_empty());
+        let has_variable = variable("CONSUL_HTTP_ADDR").or_else(|| variable("CONSUL_RPC_ADDR")).is_some();
+        if !has_option && !has_variable {
+            self.agent.http_addr = address;
+        }
+        self
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

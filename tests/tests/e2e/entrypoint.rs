@@ -79,3 +79,23 @@ fn root_hands_over_all_data_but_follows_no_link() {
     let (_, output) = finished(Process::run(command));
     assert_eq!(files.map(|file| file.metadata().unwrap().uid()), [4321, 0], "{output}");
 }
+
+#[test]
+fn health_check_follows_the_address_file_unless_it_is_given_an_address() {
+    let installed = Installed::create();
+    let file = ("LICTOR_ADDRESS_FILE", "addresses");
+    let mut agent = start(&installed, &[file], &["agent", "-dev", "-ports=auto"]);
+    let addresses = ready_file(&agent, &installed.path("addresses"));
+    assert_eq!(finished(start(&installed, &[file], &["ready", "-wait=30s"])).0, Some(0));
+    let absent = format!("unix://{}", installed.path("absent").display());
+    assert_eq!(finished(start(&installed, &[file, ("CONSUL_HTTP_ADDR", &absent)], &["ready"])).0, Some(1));
+
+    // A second agent starts, but does not take the file over.
+    let second = start(&installed, &[file], &["agent", "-dev", "-ports=auto", "-ready-file=ready"]);
+    assert_ne!(ready_file(&second, &installed.path("ready")), addresses);
+    assert_eq!(ready_file(&agent, &installed.path("addresses")), addresses);
+
+    agent.signal(Signal::TERM);
+    agent.wait();
+    assert!(!installed.path("addresses").exists());
+}

@@ -237,10 +237,15 @@ struct Daemon {
 impl Daemon {
     /// Runs the agent until it exits or a signal stops it.
     async fn run(mut self, mut ending: Signals, mut restart: RestartSignal) -> ExitReason {
+        let address_file = ready::publish_addresses(&self.agent.running);
         let mut end = self.join(&mut ending).await;
         if end.is_none() {
             say(&banner(&self.agent.plan, &self.agent.running));
             self.log.release();
+            if is_named_consul() {
+                // Testcontainers for Rust waits for this line, which current releases of Consul log.
+                info!("agent: Consul agent running!");
+            }
             tokio::spawn(warn_without_cluster(self.agent.plan.clone(), self.agent.running.handle()));
             if self.agent.plan.accepts_unauthenticated_peers(self.agent.running.has_keyring) {
                 warn!(
@@ -255,6 +260,7 @@ impl Daemon {
         }
         self.agent.stop_watches();
         ready::withdraw(self.ready_file.as_ref());
+        ready::withdraw(address_file.get());
         notify::report(State::Stopping);
         let end = end.unwrap_or(ExitReason::Stopped);
         if end == ExitReason::Left && !self.agent.plan.leaving.drain.is_zero() {

@@ -1,7 +1,8 @@
-//! Writes the agent's addresses to the `-ready-file` once the agent can serve writes.
+//! Writes the agent's addresses to the `-ready-file` once the agent can serve writes, and to the address file at once.
 
 use std::future::pending;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lictor_runtime::Handle;
@@ -13,7 +14,7 @@ use crate::blocking::{self, unblock};
 use crate::plan::Address;
 use crate::registered::is_registered;
 use crate::running::Running;
-use crate::support::ready_file::ReadyFile;
+use crate::support::ready_file::{ADDRESS_FILE, ReadyFile, address_file};
 
 /// The interval between readiness checks before `WARN_AFTER` has elapsed.
 const FAST_POLL: Duration = Duration::from_millis(10);
@@ -41,6 +42,26 @@ pub(super) fn publish(file: Option<ReadyFile>, running: &Running) -> impl Future
             Err(why) => why,
         }
     }
+}
+
+/// Writes the address file in the background, if the environment names one. The result holds the file once it is written.
+pub(super) fn publish_addresses(running: &Running) -> Arc<OnceLock<ReadyFile>> {
+    let written = Arc::new(OnceLock::new());
+    let Some(path) = address_file() else { return written };
+
+    let (slot, content) = (Arc::clone(&written), content(running));
+    tokio::spawn(unblock(move || {
+        match ReadyFile::prepare(path.clone()).and_then(|file| file.write(content).map(|()| file)) {
+            Ok(file) => drop(slot.set(file)),
+            // A container with a read-only root must still start.
+            Err(_) => warn!(
+                "agent: 'lictor ready' may not find this agent, because {} is not writable or is in use: change \
+                 {ADDRESS_FILE}, or set it to an empty value",
+                path.display()
+            ),
+        }
+    }));
+    written
 }
 
 /// Removes the ready file, if one is configured. Gives up after a timeout if the disk hangs.

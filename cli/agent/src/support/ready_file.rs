@@ -16,6 +16,16 @@ use serde_json::Value;
 /// The maximum size of a ready file.
 const MAX_BYTES: u64 = 64 * 1024;
 
+/// The environment variable that names the address file. This file has the format of a ready file, but exists as soon as
+/// the agent listens. It lets a container's health check find the agent without knowing the agent's options.
+pub(crate) const ADDRESS_FILE: &str = "LICTOR_ADDRESS_FILE";
+
+/// Returns the path of the address file, if the environment names one.
+#[must_use]
+pub fn address_file() -> Option<PathBuf> {
+    std::env::var_os(ADDRESS_FILE).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
 /// The location of this process's ready file.
 #[derive(Clone, Debug)]
 pub struct ReadyFile {
