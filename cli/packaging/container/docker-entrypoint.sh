@@ -62,8 +62,7 @@ consul | lictor) ;;
   ;;
 esac
 
-# The image runs as an unprivileged user. A container that is started as root takes over its volumes, and then drops to
-# that user.
+# A container that starts as root, as the drop-in image does, takes over its volumes and then drops its privileges.
 if [ "$(id -u)" = 0 ] && [ -z "${CONSUL_DISABLE_PERM_MGMT+set}" ]; then
   uid=${CONSUL_UID:-100} gid=${CONSUL_GID:-1000}
   for path in "$data_dir" "$config_dir" ${CONSUL_LOCAL_CONFIG:+"$config_dir/local.json"}; do

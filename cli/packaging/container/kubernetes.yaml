@@ -19,6 +19,8 @@ kind: Service
 metadata:
   name: lictor
 spec:
+  # Only the agent that has registered a service accepts its TTL updates and its deregistration.
+  sessionAffinity: ClientIP
   selector: { app.kubernetes.io/name: lictor }
   ports:
     - { name: http, port: 8500 }
