@@ -237,6 +237,7 @@ impl Instance {
         self.running.commands.follow(plan);
         let limit = |given: Option<usize>| given.filter(|most| *most > 0);
         self.running.http.connections().set_limits(total, limit(plan.given.0.http_max_conns_per_client));
+        self.running.http.connections().set_memory(&plan.quota());
         self.running.runtime.set_connections_per_address(limit(plan.given.0.rpc_max_conns_per_client));
     }
 

@@ -3,13 +3,24 @@
 use std::fs;
 use std::path::Path;
 
+use lictor_core::api::storage::Settings;
 use rustix::process::{Resource, getrlimit};
 
-/// Returns the smallest of the process's resource limits, its cgroups' limits and the physical memory, in bytes.
-pub(crate) fn detect() -> Option<u64> {
-    let read = |path: &Path| fs::read_to_string(path).ok();
+/// Returns the memory limits, without a quota. The hard limit is the smallest of the process's resource limits, its
+/// cgroups' limits and the physical memory.
+pub(crate) fn detect() -> Settings {
     let resources = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    resources.into_iter().chain([of_cgroups(&read), physical(&read)]).flatten().min()
+    combine(resources.into_iter().flatten().min(), &|path| fs::read_to_string(path).ok())
+}
+
+fn combine(resource_limit: Option<u64>, read: ReadFile<'_>) -> Settings {
+    let hard = [resource_limit, of_cgroups(read, "memory.max"), physical(read)].into_iter().flatten().min();
+
+    let mut settings = Settings::default();
+    settings.memory_limit = hard;
+    settings.soft_memory_limit = of_cgroups(read, "memory.high").filter(|soft| hard.is_none_or(|hard| *soft < hard));
+    settings.counts_reserved_memory = resource_limit.is_some() && resource_limit == hard;
+    settings
 }
 
 type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
@@ -20,13 +31,14 @@ fn physical(read: ReadFile<'_>) -> Option<u64> {
     total.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// Returns the smallest limit of the process's cgroups and of their parents, for cgroup versions 1 and 2.
-fn of_cgroups(read: ReadFile<'_>) -> Option<u64> {
+/// Returns the smallest limit of the process's cgroups and of their parents. `file` names the limit in cgroup
+/// version 2. Version 1 does not throttle, so only its hard limit is read.
+fn of_cgroups(read: ReadFile<'_>, file: &str) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         let (mount, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
+            "" => ("/sys/fs/cgroup", file),
             _ if controllers.split(',').any(|name| name == "memory") => {
                 ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
             }
@@ -55,14 +67,27 @@ mod tests {
             ("/sys/fs/cgroup/a/b/memory.max", "900\n"),
             ("/sys/fs/cgroup/a/memory.max", "700\n"),
         ]);
-        assert_eq!(of_cgroups(&unified), Some(700));
+        assert_eq!(of_cgroups(&unified, "memory.max"), Some(700));
 
         let container = reader(&[
             ("/proc/self/cgroup", "5:cpu,cpuacct:/docker/x\n4:memory:/docker/x\n0::/\n"),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "500\n"),
         ]);
-        assert_eq!(of_cgroups(&container), Some(500));
-        assert_eq!(of_cgroups(&reader(&[("/proc/self/cgroup", "0::/\n")])), None);
+        assert_eq!(of_cgroups(&container, "memory.max"), Some(500));
+        assert_eq!(of_cgroups(&reader(&[("/proc/self/cgroup", "0::/\n")]), "memory.max"), None);
+    }
+
+    #[test]
+    fn soft_limit_counts_only_below_the_hard_limit() {
+        let read = reader(&[
+            ("/proc/self/cgroup", "0::/a/b\n"),
+            ("/sys/fs/cgroup/a/b/memory.max", "900\n"),
+            ("/sys/fs/cgroup/a/b/memory.high", "max\n"),
+            ("/sys/fs/cgroup/a/memory.high", "700\n"),
+        ]);
+        let limits = |it: Settings| (it.memory_limit, it.soft_memory_limit, it.counts_reserved_memory);
+        assert_eq!(limits(combine(None, &read)), (Some(900), Some(700), false));
+        assert_eq!(limits(combine(Some(600), &read)), (Some(600), None, true));
     }
 
     #[test]

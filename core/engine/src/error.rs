@@ -367,7 +367,7 @@ impl Problem {
     }
 }
 
-/// The reason why a leader cannot commit entries.
+/// The reason why a write cannot be stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommitFailure {
@@ -416,6 +416,18 @@ pub enum CommitFailure {
     RestoreOverMemory {
         /// The memory limit of a quorum of the servers in bytes.
         memory_limit: u64,
+    },
+    /// A service or check does not fit into the memory of the agent with which it was to be registered.
+    #[error(
+        "too many services and checks on this agent: they would need {needed} bytes of memory, and the limit is {limit} \
+         bytes; deregister or shrink some, end blocking queries, or give the agent more memory"
+    )]
+    #[non_exhaustive]
+    AgentFull {
+        /// The memory that is available for registrations, in bytes.
+        limit: u64,
+        /// The memory that the registrations would need, in bytes.
+        needed: u64,
     },
 }
 

@@ -31,6 +31,7 @@
 //! - Version 13 records in the log that a cluster was above the default quota at its upgrade, and adds an error for a
 //!   restore that does not fit into memory. A reply can carry a caveat, such as a filter that a server has ignored.
 //!   An agent can report the results of its existing checks with its own token.
+//!   It can read its own catalog rows in pages. The store records whether the cluster is older than this version.
 //!   A leader can ask its followers whether their gossip works.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout

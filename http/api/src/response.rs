@@ -9,7 +9,7 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY
 use http::{Method, StatusCode};
 use lictor_core::api::history::Problem;
 use lictor_core::api::{Error, ReadMeta};
-use lictor_core::error::Busy;
+use lictor_core::error::{Busy, CommitFailure};
 use lictor_core::hcl::TooDeep;
 use lictor_core::id::PeerId;
 pub use lictor_types::APPLIED;
@@ -164,7 +164,9 @@ fn status_of(error: &Error) -> StatusCode {
         Error::Busy { what: Busy::UncommittedBytes | Busy::LeaderRate, .. }
         | Error::ShuttingDown
         | Error::NotYet { .. } => StatusCode::SERVICE_UNAVAILABLE,
-        Error::Busy { .. } => StatusCode::TOO_MANY_REQUESTS,
+        Error::Busy { .. } | Error::CannotCommit { cause: CommitFailure::AgentFull { .. }, .. } => {
+            StatusCode::TOO_MANY_REQUESTS
+        }
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! At a limit, a new connection takes the slot of an unused one, which the [`ConnectionTable`] chooses. If none can yield
 //! at once, the new connection enters a small *reserve*, where the server reads the start of its request. The readiness
-//! probe is answered from the reserve. Any other request waits briefly for a slot, and then gets status 429.
+//! probe is answered from the reserve. An [urgent](URGENT) request moves to a table of its own, so that blocking queries
+//! cost nobody a lock or a passing check. Any other request waits briefly for a slot, and then gets status 429.
 
 use std::fmt;
 use std::io::Cursor;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use lictor_core::admission::{ConnectionTable, FIRST_REQUEST_GRACE, Full, Outlook, Phase, Slot, Urgency};
+use lictor_core::api::storage::Settings;
 use lictor_core::log_text::RATE_LIMITED;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
@@ -21,6 +23,7 @@ use tokio_util::either::Either;
 use tracing::warn;
 
 use crate::client::{Client, now};
+use crate::connection_memory::TableLimits;
 use crate::listener::Accepted;
 use crate::options::Options;
 
@@ -46,12 +49,35 @@ pub(crate) const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The start of the readiness probe's request line. A space or a query follows.
 const PROBE: &[u8] = b"GET /v1/agent/ready";
 
+/// The paths of the requests that keep sessions and checks alive, or that remove them.
+const URGENT: [&str; 11] = [
+    "/v1/session/renew/",
+    "/v1/session/destroy/",
+    "/v1/agent/check/pass/",
+    "/v1/agent/check/warn/",
+    "/v1/agent/check/fail/",
+    "/v1/agent/check/update/",
+    "/v1/agent/check/deregister/",
+    "/v1/agent/service/deregister/",
+    "/v1/agent/service/maintenance/",
+    "/v1/agent/maintenance",
+    "/v1/catalog/deregister",
+];
+
+/// The number of bytes of a request line that suffice to recognize the probe and the urgent requests.
+const START_BYTES: usize = 40;
+
+/// How long an urgent request may keep its connection. This includes the wait for a new leader.
+pub(crate) const URGENT_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The connection slots of all listeners. Clones share the slots.
 #[derive(Clone)]
 pub(crate) struct ConnectionSlots {
     limit: usize,
     table: ConnectionTable,
+    pub(crate) limits: Arc<TableLimits>,
     reserve: ConnectionTable,
+    urgent: ConnectionTable,
     waiting: Arc<Semaphore>,
     /// The number of rejected connections.
     rejected_count: Arc<AtomicU64>,
@@ -77,7 +103,21 @@ impl Connections {
     /// Changes the total limit and the per-address limit for new connections. The total cannot exceed the
     /// [`limit`](Self::limit) with which the server started.
     pub fn set_limits(&self, total: usize, per_client: Option<usize>) {
-        self.0.table.set_limits(total.min(self.0.limit), per_client);
+        self.0.limits.update(|inputs| {
+            inputs.total = total.min(self.0.limit);
+            inputs.per_address = per_client;
+        });
+    }
+
+    /// Lowers the limits for new connections to what fits into the agent's memory.
+    pub fn set_memory(&self, memory: &Settings) {
+        self.0.limits.update(|inputs| inputs.memory = *memory);
+    }
+
+    /// Returns the total limit for new connections, which may be below the [`limit`](Self::limit) at the start.
+    #[must_use]
+    pub fn current_limit(&self) -> usize {
+        self.0.limits.total()
     }
 
     /// Returns the number of connections rejected since the server started.
@@ -106,13 +146,20 @@ pub(crate) enum Admitted {
     Regular(Accepted, Slot),
     /// The connection keeps its slot in the reserve, for one readiness probe.
     Probe(Accepted),
+    /// The connection has got a slot for one urgent request.
+    Urgent(Accepted, Slot),
 }
 
 impl ConnectionSlots {
     pub(crate) fn new(options: &Options) -> Self {
+        let limit = options.max_connections;
+        let table = ConnectionTable::new(limit, options.max_connections_per_client);
         Self {
-            limit: options.max_connections,
-            table: ConnectionTable::new(options.max_connections, options.max_connections_per_client),
+            limit,
+            limits: Arc::new(TableLimits::new(table.clone(), limit, options.max_connections_per_client)),
+            table,
+            // These connections use the descriptors that belong to no share.
+            urgent: ConnectionTable::new((limit / 32).clamp(4, 128), None),
             reserve: ConnectionTable::new(RESERVE, Some(RESERVE)),
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             rejected_count: Arc::default(),
@@ -159,6 +206,13 @@ impl ConnectionSlots {
         reserved.activity().set_busy();
         if start.strip_prefix(PROBE).is_some_and(|rest| matches!(rest.first(), Some(b' ' | b'?'))) {
             return Some(Admitted::Probe(replay(start, stream)));
+        }
+
+        if is_urgent(&start)
+            && let Ok(slot) = self.urgent.enter(client.ip, now(), Urgency::CanWait)
+        {
+            slot.activity().set(Phase::Receiving, now());
+            return Some(Admitted::Urgent(replay(start, stream), slot));
         }
 
         // Polling `evicted` returns the slot to the reserve if it was evicted just before the request arrived.
@@ -242,10 +296,16 @@ async fn take_slot(table: &ConnectionTable, address: Option<IpAddr>, urgency: Ur
     }
 }
 
-/// Reads enough of a request to recognize the probe. Returns `None` if the connection ends first.
+/// Returns whether the start of a request names an [`URGENT`] path. Old clients use GET for some of them.
+fn is_urgent(start: &[u8]) -> bool {
+    let target = start.strip_prefix(b"PUT ").or_else(|| start.strip_prefix(b"GET "));
+    target.is_some_and(|target| URGENT.iter().any(|path| target.starts_with(path.as_bytes())))
+}
+
+/// Reads enough of a request to recognize its path. Returns `None` if the connection ends first.
 async fn read_start(stream: &mut Accepted) -> Option<Vec<u8>> {
     let mut start = Vec::with_capacity(4096);
-    while PROBE.starts_with(&start) {
+    while start.len() < START_BYTES && !start.contains(&b'\n') {
         stream.read_buf(&mut start).await.ok().filter(|length| *length > 0)?;
     }
     Some(start)

@@ -29,6 +29,7 @@ mod budgets;
 mod client;
 mod coalesce;
 mod connection_limit;
+mod connection_memory;
 mod endpoints;
 mod exchange;
 pub mod exec;

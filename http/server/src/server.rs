@@ -24,7 +24,10 @@ use warp::http::Request;
 
 use crate::backend::Backend;
 use crate::client::{Client, ClientStream, now};
-use crate::connection_limit::{Admitted, ConnectionSlots, Connections, Place, RESERVE_TIMEOUT, evicted};
+use crate::connection_limit::{
+    Admitted, ConnectionSlots, Connections, Place, RESERVE_TIMEOUT, URGENT_TIMEOUT, evicted,
+};
+use crate::connection_memory::release_read_buffer;
 use crate::handler::Handler;
 use crate::header_timer::HeaderTimer;
 use crate::hooks::Hooks;
@@ -99,6 +102,7 @@ impl Server {
 
     fn serve(listeners: Vec<Listener>, options: &Options, hooks: Hooks, call: Backend) -> Self {
         let refused = Arc::<AtomicU64>::default();
+        let head_bytes = hooks.memory_limit.map_or(HEAD_BYTES, |limit| (limit / 4).min(HEAD_BYTES as u64) as usize);
         let handler = Arc::new(Handler::new(call, options, hooks, Arc::clone(&refused)));
         let mut builder = http1::Builder::new();
         builder
@@ -108,7 +112,7 @@ impl Server {
             .title_case_headers(true);
         let builder = Arc::new(builder);
         let stall = options.body_stall;
-        let heads = Pool::new(HEAD_BYTES);
+        let heads = Pool::new(head_bytes);
         let slots = ConnectionSlots::new(options);
         let stop = watch::Sender::new(Phase::Serving);
         let mut running = JoinSet::new();
@@ -119,7 +123,8 @@ impl Server {
                 let stream = ClientStream::new(stream, Arc::clone(&client), stall, heads.clone());
                 let handler = Arc::clone(&handler);
                 let own_client = Arc::clone(&client);
-                let service = service_fn(move |request: Request<Incoming>| {
+                let service = service_fn(move |mut request: Request<Incoming>| {
+                    release_read_buffer(&mut request);
                     let served = client.served();
                     handler.call(request, &client).map_ok(|response| response.map(|body| served.until_the_end_of(body)))
                 });
@@ -320,11 +325,17 @@ where
                 client.begin_draining();
                 let _ = timeout(RESERVE_TIMEOUT, self.serve_until_evicted(stream, client, &reserved)).await;
             }
+            Some(Admitted::Urgent(stream, slot)) => {
+                drop(reserved);
+                client.begin_draining();
+                let _ = timeout(URGENT_TIMEOUT, self.serve_until_evicted(stream, client, &slot)).await;
+            }
             None => {}
         }
     }
 
     async fn serve_until_evicted(&self, stream: Accepted, mut client: Client, slot: &Slot) {
+        let _charge = client.is_encrypted.then(|| self.slots.limits.charge_encryption());
         client.activity = slot.activity().clone();
         let client = Arc::new(client);
         tokio::select! {

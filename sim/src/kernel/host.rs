@@ -119,6 +119,8 @@ pub(crate) struct Host {
     pub(crate) reading: Reading,
     /// The memory that the agent may use in bytes, if the driver knows it.
     pub(crate) memory_limit: Option<u64>,
+    /// The memory in bytes above which the host would throttle the agent.
+    pub(crate) soft_memory_limit: Option<u64>,
     /// The progress of a graceful restart.
     pub(crate) drain: Option<Drain>,
     /// Counters of the work that the host has done.
@@ -284,6 +286,7 @@ impl Host {
             wall_s: 1_500_000_000,
             reading: Reading::default(),
             memory_limit: None,
+            soft_memory_limit: None,
             drain: None,
             work: Work::default(),
             traffic: Traffic::default(),

@@ -53,6 +53,7 @@ impl World {
     /// Gives a running agent its memory limit, and the quota of the current overload.
     pub(super) fn send_storage_settings(&mut self, host: usize) {
         let mut settings = storage::Settings::default();
+        settings.soft_memory_limit = self.hosts[host].soft_memory_limit;
         settings.memory_limit = self.hosts[host].memory_limit;
         // A crowd's memory limits are too small for the data of the other workloads.
         let configured = self.plan.has("crowd").then_some(1 << 30);

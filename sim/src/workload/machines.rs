@@ -123,6 +123,8 @@ impl Workload for Machines {
         if !world.plan.has(backups::KIND.key) {
             for (host, limit) in world.hosts.iter_mut().zip(self.settings.memory_mib.iter().cycle()) {
                 host.memory_limit = Some(u64::from(*limit) << 20);
+                // The larger machines are throttled early, which changes the order of the hosts' limits.
+                host.soft_memory_limit = (*limit >= 16 * MIN_MEMORY_MIB).then(|| u64::from(*limit / 16) << 20);
             }
         }
         Ok(())

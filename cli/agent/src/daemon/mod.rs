@@ -163,7 +163,7 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
         inherited,
     };
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if let Some(threads) = crate::memory_limit::detect().and_then(crate::memory_shares::threads) {
+    if let Some(threads) = crate::memory_limit::detect().memory().and_then(crate::memory_shares::threads) {
         builder.worker_threads(threads);
     }
     let runtime = builder.enable_all().build();

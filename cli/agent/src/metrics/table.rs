@@ -236,7 +236,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
              newer servers), or `connections` (too many open connections)."),
         row(Gauge, "lictor.http.connections", "", |r| maybe(r.connections.map(Connections::open)),
             "Number of open HTTP connections."),
-        row(Gauge, "lictor.http.max_connections", "", |r| maybe(r.connections.map(Connections::limit)),
+        row(Gauge, "lictor.http.max_connections", "", |r| maybe(r.connections.map(Connections::current_limit)),
             "Limit on the number of open HTTP connections."),
         row(Gauge, "consul.rpc.queries_blocking", "", |r| one(r.agent.blocked_queries),
             "Number of blocking queries that this agent is holding until their result changes."),

@@ -39,8 +39,7 @@ pub(super) fn plan(
 
 /// Returns the configured quota for stored data, and the current memory limit.
 pub(super) fn quota(config: &PartialConfig) -> storage::Settings {
-    let mut settings = storage::Settings::default();
-    settings.memory_limit = memory_limit::detect();
+    let mut settings = memory_limit::detect();
     settings.quota = config.storage_quota_bytes.map(|bytes| bytes as u64);
     settings
 }

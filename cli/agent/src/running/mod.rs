@@ -38,7 +38,7 @@ use crate::log::{Level, Log, json_line};
 use crate::metrics::{Features, Metrics};
 use crate::plan::{Address, Plan, Ports};
 use crate::socket_store::Inherited;
-use crate::{ipv6_only, memory_limit, memory_shares};
+use crate::{ipv6_only, memory_shares};
 use crate::{notify, pid_file};
 
 /// The grace period for requests in progress when the agent stops.
@@ -140,7 +140,7 @@ impl Running {
         let (tls, seed) = (certificates.peers.clone(), random_seed());
         let connections_per_address = given.rpc_max_conns_per_client.filter(|most| *most > 0);
         let guard = process.map(|process| process.guard.clone());
-        let memory_limit = memory_limit::detect();
+        let memory_limit = plan.quota().memory();
         if let Some(limit) = memory_limit {
             memory_shares::fit(&mut config, limit);
         }
@@ -194,6 +194,7 @@ impl Running {
         }
         let hooks = commands.with_hooks(hooks).with_memory_limit(memory_limit);
         let http = lictor_http::Server::start_with(listeners, &http_options, hooks, call);
+        http.connections().set_memory(&plan.quota());
         metrics.set_connections(http.connections());
         Ok(Self {
             runtime,

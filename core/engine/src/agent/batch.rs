@@ -307,7 +307,7 @@ impl Agent {
 
     /// Returns the total size of the applied entries that stay in memory even if no follower needs them.
     fn max_log_bytes(&self) -> usize {
-        let share = self.quota.settings.memory_limit.and_then(|limit| usize::try_from(limit / 64).ok());
+        let share = self.quota.settings.memory().and_then(|limit| usize::try_from(limit / 64).ok());
         share.map_or(LOG_BYTES, |share| share.clamp(LOG_BYTES / 4, LOG_BYTES))
     }
 

@@ -3,7 +3,7 @@
 use super::Agent;
 use super::diagnosis::server_ports::ROUND;
 use super::raft_view::RaftView;
-use crate::api::storage::WARNING_PERCENT;
+use crate::api::storage::{Quota, WARNING_PERCENT};
 use crate::gossip::State;
 use crate::peers::rpc::Body;
 use crate::status::{Condition, Inspection, Kind, Level, advertises};
@@ -136,7 +136,14 @@ impl Agent {
 
     /// Returns the leader's warning about the size of the stored data, if one is due.
     fn quota_condition(&self) -> Option<Condition> {
-        let quota = self.quota().filter(|_| self.raft.is_leader())?;
+        if !self.raft.is_leader() {
+            return None;
+        }
+        let quotas = [self.quota(), self.quota.advisory_quota(&self.store)];
+        quotas.into_iter().flatten().find_map(|quota| self.condition_for(quota))
+    }
+
+    fn condition_for(&self, quota: Quota) -> Option<Condition> {
         // The bound is cheaper than the exact size.
         if quota.percent(self.store.size_bounds().charged()) < WARNING_PERCENT {
             return None;

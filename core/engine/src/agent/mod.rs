@@ -320,7 +320,7 @@ impl Agent {
             }
             Incoming::Quota(settings) => {
                 self.cx.now = self.cx.now.max(now);
-                self.set_reply_budget(settings.memory_limit);
+                self.set_reply_budget(settings.memory());
                 self.configure_quota(settings);
                 self.dispatch(now, Input::Timeout, None);
             }

@@ -50,7 +50,10 @@ pub(super) enum Task {
 #[derive(Debug, Default)]
 pub(super) struct QuotaKeeper {
     pub(super) settings: Settings,
+    /// The voters' hard limits.
     memory: VoterMemory,
+    /// The lower of each voter's hard and soft limits.
+    lowest_memory: VoterMemory,
     next_refresh: Option<Instant>,
     next_task: Option<Instant>,
     /// The time since which this leader has waited for the missing memory limits.
@@ -75,7 +78,8 @@ impl QuotaKeeper {
         self.next_refresh.is_none_or(|due| due <= now)
     }
 
-    pub(super) fn refresh(&mut self, now: Instant, memory: VoterMemory) {
+    pub(super) fn refresh(&mut self, now: Instant, memory: VoterMemory, lowest_memory: VoterMemory) {
+        self.lowest_memory = lowest_memory;
         self.memory = memory;
         self.next_refresh = Some(now + PERIOD);
     }
@@ -85,14 +89,25 @@ impl QuotaKeeper {
         if let Some(bytes) = self.settings.quota {
             return (bytes > 0).then_some(Quota { bytes, is_enforced: true });
         }
-        Some(Quota { bytes: default_quota(self.memory.of_quorum?), is_enforced: store.enforces_default_quota() })
+        Some(Quota { bytes: default_quota(self.memory_for(store)?), is_enforced: store.enforces_default_quota() })
+    }
+
+    /// Returns the memory from which the default quota of `store` follows.
+    fn memory_for(&self, store: &Store) -> Option<u64> {
+        if store.follows_soft_limits() { self.lowest_memory.of_quorum } else { self.memory.of_quorum }
+    }
+
+    /// Returns the lower quota that soft memory limits would give, if they only cause warnings for `store`.
+    pub(super) fn advisory_quota(&self, store: &Store) -> Option<Quota> {
+        let lowest = self.lowest_memory.of_quorum.filter(|lowest| Some(*lowest) != self.memory_for(store))?;
+        self.settings.quota.is_none().then(|| Quota { bytes: default_quota(lowest), is_enforced: false })
     }
 
     /// Returns whether a server with this memory limit is near its own default quota, while the quota in force lets the
     /// data grow further.
     pub(super) fn is_too_small(&self, store: &Store, memory_limit: u64) -> bool {
         let own = Quota { bytes: default_quota(memory_limit), is_enforced: false };
-        self.memory.exceeds(memory_limit)
+        self.lowest_memory.exceeds(memory_limit)
             && self.quota(store).is_some_and(|quota| quota.bytes > own.bytes)
             && own.percent(store.size_bounds().charged()) >= WARNING_PERCENT
             && own.percent(store.sizes().charged()) >= WARNING_PERCENT
@@ -100,7 +115,9 @@ impl QuotaKeeper {
 
     /// Checks a step of a restore against the quota and the memory. `ahead` has applied all earlier steps.
     pub(super) fn admit_restore(&self, ahead: &Store, id: Uuid, step: &Step) -> Result<(), Error> {
-        let checked = restore::admit(ahead, self.settings.quota, self.memory.of_quorum, id, step);
+        // The restored data keeps the higher of both default quotas.
+        let for_quota = self.memory_for(ahead).max(ahead.staged(id).and_then(|snapshot| self.memory_for(snapshot)));
+        let checked = restore::admit(ahead, self.settings.quota, for_quota, self.memory.of_quorum, id, step);
         checked.map_err(|cause| Error::CannotCommit { cause, is_in_log: false })
     }
 
@@ -178,7 +195,7 @@ impl QuotaKeeper {
 
         // The voters that were upgraded last may have small limits, and their gossip may be late.
         let has_waited = now.since(*self.waiting_since.get_or_insert(now)) >= REPORT_WAIT;
-        let memory_limit = self.memory.of_quorum.filter(|_| self.memory.is_complete || has_waited)?;
+        let memory_limit = self.memory_for(store).filter(|_| self.memory.is_complete || has_waited)?;
         let is_kept = size >= default_quota(memory_limit);
         (can_keep || !is_kept).then_some(is_kept)
     }

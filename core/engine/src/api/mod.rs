@@ -24,6 +24,7 @@ pub mod keyring;
 mod kind;
 pub mod kv;
 pub mod load;
+pub(crate) mod node_page;
 pub mod operator;
 pub mod prepared;
 pub mod rate_limit;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::filter::{Criteria, Filter};
-use super::{Call, Consistency, Error, ReadOptions, Reply, Response, load, operator};
+use super::{Call, Consistency, Error, ReadOptions, Reply, Response, load, node_page, operator};
 use crate::id::PeerId;
 use crate::protocol::Protocol;
 use crate::time::Duration;
@@ -24,13 +24,20 @@ pub struct Request {
     pub(crate) load: Option<load::Query>,
     #[serde(skip)]
     pub(crate) wants_ties: bool,
+    #[serde(skip)]
+    pub(crate) page_after: Option<String>,
 }
 
 impl Request {
     /// Wraps a read. The wrapper has no effect until a filter or a staleness bound is added.
     #[must_use]
     pub fn new(request: impl Into<super::Request>) -> Self {
-        Self { request: request.into(), filter: None, max_stale: None, load: None, wants_ties: false }
+        Self { request: request.into(), filter: None, max_stale: None, load: None, wants_ties: false, page_after: None }
+    }
+
+    /// Wraps a read of a node's services or checks. The reply has the [page](node_page) that follows the ID `after`.
+    pub(crate) fn page(request: super::Request, after: String) -> Self {
+        Self { page_after: Some(after), ..Self::new(request) }
     }
 
     /// Wraps the execution of a prepared query for the cache. The reply is [`Response::Cached`] with the
@@ -106,6 +113,7 @@ pub(crate) struct Refinement {
     max_stale: Option<Duration>,
     pub(crate) load: Option<load::Query>,
     pub(crate) wants_ties: bool,
+    page_after: Option<String>,
     /// The datacenter that the records come from.
     datacenter: String,
     /// Whether the read was retried on the leader because the first response was too stale.
@@ -117,10 +125,10 @@ impl Refinement {
     /// Returns `None` if there is no wrapper. `own` is the name of the local datacenter.
     pub(crate) fn take(call: &mut Call, own: &str) -> Option<Box<Self>> {
         let super::Request::Refined(refined) = &call.request else { return None };
-        let Request { request, filter, max_stale, load, wants_ties } = Request::clone(refined);
+        let Request { request, filter, max_stale, load, wants_ties, page_after } = Request::clone(refined);
         call.request = request;
         let datacenter = call.datacenter.as_deref().unwrap_or(own).to_owned();
-        Some(Box::new(Self { filter, max_stale, load, wants_ties, datacenter, is_refetched: false }))
+        Some(Box::new(Self { filter, max_stale, load, wants_ties, page_after, datacenter, is_refetched: false }))
     }
 
     /// Returns the estimated memory of the filter once it is compiled.
@@ -149,7 +157,13 @@ impl Refinement {
 
     /// Returns the oldest protocol version in which [`add_filter_to`](Self::add_filter_to) may be used.
     pub(crate) const fn forwarded_since(&self) -> Protocol {
-        if self.wants_ties { Protocol::V12 } else { Protocol::V10 }
+        if self.page_after.is_some() {
+            Protocol::V13
+        } else if self.wants_ties {
+            Protocol::V12
+        } else {
+            Protocol::V10
+        }
     }
 
     /// Adds the filter to a forwarded request if servers can filter that type of read. The staleness bound is not
@@ -157,6 +171,8 @@ impl Refinement {
     pub(crate) fn add_filter_to(&self, request: &mut super::Request) {
         if self.wants_ties {
             *request = Request::with_ties(request.clone()).into();
+        } else if let Some(after) = &self.page_after {
+            *request = Request::page(request.clone(), after.clone()).into();
         } else if self.load.is_some() || self.has_filter() && is_filtered_by_servers(request) {
             *request = Request { filter: self.filter.clone(), load: self.load, ..Request::new(request.clone()) }.into();
         }
@@ -169,11 +185,14 @@ impl Refinement {
         self.max_stale.zip(last_contact).is_some_and(|(bound, last_contact)| last_contact > bound)
     }
 
-    /// Applies the filter to a response.
+    /// Applies the filter to a response, or selects the requested page.
     ///
     /// # Errors
     /// Fails if the expression is invalid.
     pub(crate) fn filter(&self, response: &mut Response) -> Result<(), Error> {
+        if let Some(after) = &self.page_after {
+            node_page::cut(response, after);
+        }
         self.filter.as_ref().map_or(Ok(()), |filter| filter.apply(response, &self.datacenter))
     }
 

@@ -9,21 +9,52 @@ use super::kv::Key;
 /// The memory that a server needs apart from its stored data: for threads, buffers and the tail of the log.
 const BASE_MEMORY: u64 = 128 << 20;
 
+/// The memory that local clients may use on even the smallest agent.
+const MIN_LOCAL_BYTES: u64 = 16 << 20;
+
 /// The default size limit for a value.
 pub(crate) const DEFAULT_VALUE_BYTES: usize = 512 << 10;
 
 /// The percentage of the quota at which warnings begin.
 pub const WARNING_PERCENT: u64 = 80;
 
-/// A server's inputs to the quota. The driver passes them with [`Incoming::Quota`](crate::io::Incoming::Quota).
+/// An agent's inputs to the quota and to its memory budgets. The driver passes them with
+/// [`Incoming::Quota`](crate::io::Incoming::Quota).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The memory that the server may use in bytes, or `None` if it is unknown.
+    /// The memory that the agent may use in bytes, or `None` if it is unknown.
     pub memory_limit: Option<u64>,
     /// The quota in bytes while this server leads. 0 disables the quota, and `None` selects the
     /// [default](default_quota).
     pub quota: Option<u64>,
+    /// The memory in bytes above which the system throttles the agent, such as a cgroup's `memory.high`.
+    pub soft_memory_limit: Option<u64>,
+    /// Whether `memory_limit` also counts memory that is reserved but untouched, as `ulimit -d` does.
+    pub counts_reserved_memory: bool,
+}
+
+impl Settings {
+    /// Returns the lower of both memory limits.
+    #[must_use]
+    pub fn memory(&self) -> Option<u64> {
+        self.memory_limit.into_iter().chain(self.soft_memory_limit).min()
+    }
+
+    /// Returns the memory for the registrations and connections of local clients, or `None` if it is unknown. The soft
+    /// limit does not lower it, because an agent survives above that limit.
+    #[must_use]
+    pub fn local_bytes(&self) -> Option<usize> {
+        let idle_agent = if self.counts_reserved_memory { 44 << 20 } else { 24 << 20 };
+        let bytes = self.memory_limit?.saturating_sub(idle_agent).max(MIN_LOCAL_BYTES);
+        Some(usize::try_from(bytes).unwrap_or(usize::MAX))
+    }
+
+    /// Returns the estimated memory of a connection with a blocking query.
+    #[must_use]
+    pub const fn connection_bytes(&self) -> usize {
+        if self.counts_reserved_memory { 28 << 10 } else { 22 << 10 }
+    }
 }
 
 /// Returns the default quota for a memory limit. The quota leaves room for the second store that a server holds while it

@@ -20,6 +20,10 @@ pub(crate) const MEMORY_TAG: &str = "lictor_mem";
 /// The name of the tag that holds a client agent's `advertise_reconnect_timeout`, as in Consul.
 pub(crate) const RECONNECT_TIMEOUT_TAG: &str = "rc_tm";
 
+/// The name of the tag that holds a server's soft memory limit in bytes. Release 0.5.0 would enforce a lower figure in
+/// [`MEMORY_TAG`].
+pub(crate) const SOFT_MEMORY_TAG: &str = "lictor_soft";
+
 /// A server, as described by its gossip tags. [`Config::identity`](crate::config::Config::identity) writes these tags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
@@ -61,6 +65,12 @@ pub(crate) fn memory_limit_of(member: &Member) -> Option<u64> {
 pub(crate) fn reconnect_timeout_of(member: &Member) -> Option<Duration> {
     let text = member.tags.get(RECONNECT_TIMEOUT_TAG).filter(|_| !is_server(member))?;
     crate::duration::parse_positive(text).flatten()
+}
+
+/// Returns the lower of the memory limit and the soft limit that a server advertises, in bytes.
+pub(crate) fn lowest_memory_limit_of(member: &Member) -> Option<u64> {
+    let soft = member.tags.get(SOFT_MEMORY_TAG).and_then(|bytes| bytes.parse().ok());
+    memory_limit_of(member).into_iter().chain(soft).min()
 }
 
 /// Returns the major and minor version of a member's binary, or `None` if the member does not advertise them.

@@ -109,3 +109,24 @@ async fn request_over_the_total_limit_waits_for_a_slot() {
     first.reset();
     assert_eq!(second.read().await.unwrap().status, 200);
 }
+
+#[tokio::test]
+async fn urgent_requests_reach_the_agent_while_all_connections_are_in_use() {
+    for options in both_limits(1) {
+        let (waiting, call) = blocker();
+        let server = Server::start_hooked(&options, Hooks::default().on_readiness(|| Ok(())), call);
+        let mut open = vec![blocked_client(&server, &waiting).await];
+
+        let renewal = "session/renew/0f0f0f0f-1111-4222-8333-444444444444";
+        for path in [renewal, "agent/check/pass/web", "agent/service/deregister/web"] {
+            let mut client = server.client();
+            client.write(format!("PUT /v1/{path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await;
+            open.push(client);
+            until(|| waiting.load(Ordering::SeqCst) == open.len()).await;
+        }
+
+        // Urgent requests have a limit too, and leave the reserve to the probe.
+        assert_eq!(server.client().request("PUT", "/v1/agent/check/pass/web", b"").await.status, 429);
+        assert_eq!(server.client().get("/v1/agent/ready").await.status, 200);
+    }
+}

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lictor_core::api::snapshot::{self, Step};
-use lictor_core::api::storage::default_quota;
+use lictor_core::api::storage::{Settings, default_quota};
 use lictor_core::api::{Call, Error, agent, kv, operator};
 use lictor_core::id::Index;
 use lictor_core::io::Incoming;
@@ -187,6 +187,41 @@ pub(super) fn restored_suspension(rng: &mut Rng) -> CheckOutcome {
         restore(&mut cluster, protocol, keys, false)?;
         cluster.run(millis(2_000));
         same!("quota/grace", quota(&cluster), Some((QUOTA, is_enforced)), "the quota after restoring {keys} keys");
+    }
+    Ok(())
+}
+
+/// Checks that a soft memory limit lowers the quota of a new cluster, and only causes a warning for older data.
+pub(super) fn soft_limits(rng: &mut Rng) -> CheckOutcome {
+    const RULE: &str = "quota/soft-limit";
+    let mut settings = Settings::default();
+    settings.memory_limit = LARGE;
+    settings.soft_memory_limit = SMALL;
+
+    for founded_in in [Protocol::V12, Protocol::NEWEST] {
+        let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
+            config.protocol = if config.name == "n3" { founded_in } else { Protocol::NEWEST };
+        })?;
+        (0..2).for_each(|host| cluster.feed(host, Incoming::Quota(settings)));
+        cluster.run(millis(2_000));
+        cluster.send(2, Call::new(agent::Request::Leave));
+        cluster.run(millis(20_000));
+        cluster.agents.remove(&2);
+        same!(RULE, cluster.agents[0].store().protocol(), Protocol::NEWEST, "the active protocol");
+
+        let is_new = founded_in == Protocol::NEWEST;
+        same!(RULE, is_refused(&mut cluster, 0, put("large", 100 << 10))?, is_new, "the refusal in {founded_in}");
+        if is_new {
+            require!(!restore(&mut cluster, Protocol::V12, 60, false)?, RULE, "an older backup was refused");
+        }
+        same!(RULE, quota(&cluster), Some((336 << 20, true)), "the quota for older data");
+        same!(RULE, conditions(&mut cluster), [(Level::Warning, Kind::QuotaSuspended)], "the conditions");
+
+        let store = cluster.agents[cluster.leader()].store().clone();
+        let mut decoder = Decoder::new();
+        let mut chunks = Encoder::new(Bytes::new(), store.clone(), 500);
+        chunks.try_for_each(|it| decoder.feed(&it)).map_err(|it| it.to_string())?;
+        require!(decoder.finish().is_ok_and(|(_, it)| it == store), RULE, "a snapshot has lost the age of the data");
     }
     Ok(())
 }

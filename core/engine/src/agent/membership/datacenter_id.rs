@@ -37,8 +37,7 @@ use crate::gossip::{Gossip, Identity, Tags};
 use crate::id::PeerId;
 use crate::identity::{Cluster, LOG_ID_TAG, SnapshotId};
 use crate::io::PoolEvent;
-use crate::peers::server_info::ServerInfo;
-use crate::peers::server_info::{MEMORY_TAG, RECONNECT_TIMEOUT_TAG};
+use crate::peers::server_info::{MEMORY_TAG, RECONNECT_TIMEOUT_TAG, SOFT_MEMORY_TAG, ServerInfo};
 use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::services::registrations::SYNCING_TAG;
@@ -305,6 +304,9 @@ impl Membership {
         }
         if let Some(bytes) = self.memory_limit {
             add_tag_if_it_fits(&mut identity, MEMORY_TAG, bytes.to_string());
+        }
+        if let Some(bytes) = self.soft_memory_limit {
+            add_tag_if_it_fits(&mut identity, SOFT_MEMORY_TAG, bytes.to_string());
         }
         for (name, id) in self.wan.iter().flat_map(|wan| wan.names.taken()) {
             add_tag_if_it_fits(&mut identity, &taken_name_tag(name), id.to_string());

@@ -170,6 +170,8 @@ pub(super) struct Membership {
     pub(super) conditions: Vec<crate::status::Condition>,
     /// The memory limit that this server advertises, in bytes.
     pub(super) memory_limit: Option<u64>,
+    /// The soft memory limit that this server advertises, in bytes.
+    pub(super) soft_memory_limit: Option<u64>,
     /// Whether this agent advertises that it has not written its checks since it started.
     is_syncing: bool,
 }
@@ -230,6 +232,7 @@ impl Membership {
             backups: None,
             conditions: Vec::new(),
             memory_limit: None,
+            soft_memory_limit: None,
             is_syncing: false,
             gossip,
         }

@@ -14,11 +14,12 @@ const WORKING_MEMORY: u64 = 64 << 20;
 /// The least memory that any release uses during a restore apart from both stores and the upload.
 const LEAST_WORKING_MEMORY: u64 = 24 << 20;
 
-/// Checks a step of the restore `id`, after `store` has applied the earlier steps. `setting` is the configured quota, and
-/// `memory_limit` is that of a quorum.
+/// Checks a step of the restore `id`, after `store` has applied the earlier steps. `setting` is the configured quota. The
+/// default quota follows from `quota_memory`, and `memory_limit` is the hard limit of a quorum.
 pub(super) fn admit(
     store: &Store,
     setting: Option<u64>,
+    quota_memory: Option<u64>,
     memory_limit: Option<u64>,
     id: Uuid,
     step: &Step,
@@ -28,11 +29,11 @@ pub(super) fn admit(
         // Chunk 0 discards the earlier chunks.
         Step::Abort | Step::Piece { number: 0, .. } => Ok(()),
         Step::Piece { .. } => {
-            check_quota(store, setting, memory_limit, id)?;
+            check_quota(store, setting, quota_memory, id)?;
             memory_limit.map_or(Ok(()), |limit| check_memory(store, limit, id))
         }
         // The last step takes no further memory.
-        Step::Finish { .. } => check_quota(store, setting, memory_limit, id),
+        Step::Finish { .. } => check_quota(store, setting, quota_memory, id),
     }
 }
 

@@ -110,6 +110,13 @@ impl Agent {
             return self.calls.reply_to(caller, Err(busy));
         }
 
+        if !self.cx.config.server
+            && matches!(caller, Caller::Client(_))
+            && let Err(busy) = self.share_local_memory(&call.request)
+        {
+            return self.calls.reply_to(caller, Err(busy));
+        }
+
         // A settlement is exempt from rate limits, because it only finishes a write that was already sent.
         let mut turn = Turn { start: self.cx.now, charge: None };
         if self.cx.config.limits.rates.is_on() && !is_settling {

@@ -13,6 +13,7 @@
 //! | `outdated.rs` | leaves a server that is stale or has lost its leader |
 //! | `advance.rs` | **begin here**: admits a call, and chooses its next step in `next_step` |
 //! | `budget.rs` | charges calls to a rate, and large reads to a memory budget |
+//! | `local_memory.rs` | divides a client agent's memory between registrations and blocking queries |
 //! | `cached.rs` | serves cached reads |
 //! | `copied.rs` | serves reads from a client agent's copies |
 //! | `local.rs` | serves requests about this agent |
@@ -47,6 +48,7 @@ mod drain;
 mod forward;
 mod load;
 mod local;
+mod local_memory;
 mod local_tokens;
 mod new_tokens;
 mod offload;

@@ -4,8 +4,8 @@ use crate::agent::Agent;
 use crate::agent::quota::{self, Task, Voter, VoterMemory};
 use crate::api::Error;
 use crate::api::storage::{Quota, Settings};
-use crate::id::PeerId;
-use crate::peers::server_info::memory_limit_of;
+use crate::gossip::Member;
+use crate::peers::server_info::{lowest_memory_limit_of, memory_limit_of};
 use crate::raft::Entry;
 use crate::state::store::{Command, Tier, grace_entry};
 
@@ -14,13 +14,15 @@ impl Agent {
     /// disabled, or if no memory limit is known.
     #[must_use]
     pub fn quota(&self) -> Option<Quota> {
-        self.quota.quota(&self.store)
+        self.quota.quota(&self.store).filter(|_| self.cx.config.server)
     }
 
     /// Applies the driver's settings, and advertises the memory limit.
     pub(in crate::agent) fn configure_quota(&mut self, settings: Settings) {
+        self.quota.configure(settings);
+        self.services.registrations.capacity.limit = settings.local_bytes();
         if self.cx.config.server {
-            self.quota.configure(settings);
+            self.membership.soft_memory_limit = settings.soft_memory_limit;
             self.membership.memory_limit = settings.memory_limit;
             self.membership.update_tags(&self.cx);
         }
@@ -31,18 +33,22 @@ impl Agent {
         if !self.quota.is_outdated(self.cx.now) {
             return;
         }
-        let voters: Vec<Voter> = self.raft.members().voters().map(|id| self.memory_of(id)).collect();
-        self.quota.refresh(self.cx.now, VoterMemory::new(&voters));
+        let hard = self.voter_memory(self.quota.settings.memory_limit, memory_limit_of);
+        let lowest = self.voter_memory(self.quota.settings.memory(), lowest_memory_limit_of);
+        self.quota.refresh(self.cx.now, hard, lowest);
     }
 
-    /// Returns a server's last reported memory limit, and whether the server is alive.
-    fn memory_of(&self, id: PeerId) -> Voter {
-        if id == self.cx.config.id {
-            return Voter { memory_limit: self.quota.settings.memory_limit, is_alive: true };
-        }
-        let member = self.membership.server_member(id);
-        let is_alive = member.is_some_and(|member| member.status().is_live());
-        Voter { memory_limit: member.and_then(memory_limit_of), is_alive }
+    /// Combines this server's limit `own` with the limits that the other voters have last reported.
+    fn voter_memory(&self, own: Option<u64>, limit_of: fn(&Member) -> Option<u64>) -> VoterMemory {
+        let voter = |id| {
+            if id == self.cx.config.id {
+                return Voter { memory_limit: own, is_alive: true };
+            }
+            let member = self.membership.server_member(id);
+            let is_alive = member.is_some_and(|member| member.status().is_live());
+            Voter { memory_limit: member.and_then(limit_of), is_alive }
+        };
+        VoterMemory::new(&self.raft.members().voters().map(voter).collect::<Vec<_>>())
     }
 
     /// Returns the names of the servers that are too small for the stored data. A leader judges all servers, because a
@@ -51,8 +57,8 @@ impl Agent {
         let is_too_small = |limit: Option<u64>| limit.is_some_and(|limit| self.quota.is_too_small(&self.store, limit));
         let others = self.raft.members().others(self.cx.config.id).filter(|_| self.raft.is_leader());
         let others = others.filter_map(|id| self.membership.server_member(id));
-        let small = others.filter(|member| is_too_small(memory_limit_of(member)));
-        let own = is_too_small(self.quota.settings.memory_limit).then(|| self.cx.config.name.to_string());
+        let small = others.filter(|member| is_too_small(lowest_memory_limit_of(member)));
+        let own = is_too_small(self.quota.settings.memory()).then(|| self.cx.config.name.to_string());
         small.map(|member| member.name.to_string()).chain(own).collect()
     }
 

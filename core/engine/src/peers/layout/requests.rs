@@ -250,6 +250,9 @@ const LOAD: u32 = 100;
 /// The number that precedes the execution of a prepared query whose ties are requested.
 const TIES: u32 = 101;
 
+/// The number that precedes the start of a page, and the read that the page belongs to.
+const PAGE: u32 = 102;
+
 /// Encodes the filter, followed by the request that it applies to. That inner request is never a wrapper, which
 /// prevents a peer from nesting requests arbitrarily deep.
 impl Layout for refined::Request {
@@ -258,6 +261,10 @@ impl Layout for refined::Request {
             out.local_variant();
         }
         self.criteria().cloned().unwrap_or_default().write(out);
+        if let Some(after) = &self.page_after {
+            out.variant(Protocol::V13, PAGE);
+            after.write(out);
+        }
         match (self.load, &self.request) {
             (Some(query), _) => {
                 out.variant(Protocol::V11, LOAD);
@@ -279,6 +286,15 @@ impl Layout for refined::Request {
             8 => Request::Coordinate(Layout::read(input)?),
             LOAD if input.version >= Protocol::V11 => {
                 return Ok(Self::load(Layout::read(input)?, Layout::read(input)?));
+            }
+            PAGE if input.version >= Protocol::V13 => {
+                let after = String::read(input)?;
+                let request = match u32::read(input)? {
+                    5 => Request::Catalog(Layout::read(input)?),
+                    6 => Request::Health(Layout::read(input)?),
+                    _ => return Err(Invalid),
+                };
+                return crate::api::node_page::has_pages(&request).then(|| Self::page(request, after)).ok_or(Invalid);
             }
             TIES if input.version >= Protocol::V12 => {
                 let request = prepared::Request::read(input)?;

@@ -179,7 +179,7 @@ enums! {
     CommitFailure {
         0 NoSpace(servers), 1 Stalled(servers);
         V12: 2 OverQuota { quota, stored }, 3 RestoreOverQuota { quota };
-        V13: 4 RestoreOverMemory { memory_limit }
+        V13: 4 RestoreOverMemory { memory_limit }, 5 AgentFull { limit, needed }
     }
     Problem { 0 Silent, 1 DiskFull, 2 DiskSlow, 3 NotReplicating, 4 Lagging, 5 CannotCommit }
     activity::Kind {

@@ -11,8 +11,8 @@ use super::sync::{
 };
 use super::{RegistrationEvent, Registrations, RegistrationsOutput};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
-use crate::api::health::{self, SERF_CHECK_ID, SERVER_SERVICE};
-use crate::api::{Error, ReadOptions, Reply, Request, Response, agent};
+use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
+use crate::api::{Error, Reply, Request, Response, agent};
 use crate::peers::wire;
 use crate::time::Instant;
 
@@ -25,12 +25,7 @@ impl Registrations {
         loop {
             match self.sync.next_action(now) {
                 SyncAction::Wait => return,
-                SyncAction::Read([services, checks]) => {
-                    let (name, read) = (self.node.name.clone(), ReadOptions::default());
-                    self.ask(services, "", catalog::Request::Node { name: name.clone(), read: read.clone() });
-                    self.ask(checks, "", health::Request::Node { name, read });
-                    return;
-                }
+                SyncAction::Read(numbers) => return self.begin_reads(numbers),
                 SyncAction::Write => {
                     let Some((write, token, request)) = self.next_write(now) else { return };
                     let number = self.sync.begin_write(write);
@@ -58,8 +53,12 @@ impl Registrations {
                 Ok(_) => return self.fail(now, Error::NoAnswer),
                 // The primary datacenter cannot resolve the agent's token, but a service's own token may still work.
                 Err(Error::DatacenterUnreachable(_)) => self.sync.hidden_answer(number),
-                Err(error) => return self.fail(now, error),
+                Err(error) => {
+                    self.paging.is_catalog_large |= matches!(error, Error::AnswerTooLarge { .. });
+                    return self.fail(now, error);
+                }
             };
+            let Some(read) = self.collect_rows(now, number, read) else { return };
             if let Some(catalog_state) = self.sync.read(number, read) {
                 self.compare(now, &catalog_state);
             }
@@ -365,23 +364,33 @@ impl Registrations {
     }
 
     fn compare_services(&mut self, catalog_state: &BTreeMap<&str, &Service>) {
+        // The rows of a page were compared when it arrived.
+        let used_pages = self.paging.finish();
         let ids: Vec<_> = self.registry.services().keys().cloned().collect();
         for id in ids {
-            let Some(registered) = self.registry.service_mut(&id) else { continue };
-            let in_catalog = catalog_state.get(id.as_str());
-            if let Some(in_catalog) = in_catalog
-                && registered.entry.enable_tag_override
-                && !same_tags(&registered.entry, in_catalog)
-            {
-                registered.entry.tags.clone_from(&in_catalog.tags);
+            let in_catalog = catalog_state.get(id.as_str()).copied();
+            if !used_pages || in_catalog.is_none() {
+                self.compare_service(&id, in_catalog);
             }
-            let same = in_catalog.is_some_and(|in_catalog| is_same_service(&registered.entry, in_catalog));
-            note_comparison(&mut self.sync, Item::Service(id), same);
         }
+
         let known: BTreeSet<_> = self.registry.services().keys().map(String::as_str).collect();
         for id in catalog_state.keys().filter(|id| **id != SERVER_SERVICE && !known.contains(**id)) {
             mark_unknown(&mut self.sync, Item::Service((*id).to_owned()), "");
         }
+    }
+
+    /// Compares a service with its row, if the service is registered.
+    pub(super) fn compare_service(&mut self, id: &str, in_catalog: Option<&Service>) {
+        let Some(registered) = self.registry.service_mut(id) else { return };
+        if let Some(in_catalog) = in_catalog
+            && registered.entry.enable_tag_override
+            && !same_tags(&registered.entry, in_catalog)
+        {
+            registered.entry.tags.clone_from(&in_catalog.tags);
+        }
+        let same = in_catalog.is_some_and(|in_catalog| is_same_service(&registered.entry, in_catalog));
+        note_comparison(&mut self.sync, Item::Service(id.to_owned()), same);
     }
 
     fn compare_checks(&mut self, catalog_state: &BTreeMap<&str, &Check>) {

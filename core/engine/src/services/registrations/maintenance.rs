@@ -91,7 +91,8 @@ impl Registrations {
             self.notify(RegistrationEvent::Maintenance { service: service.to_owned(), enabled: enable });
         }
         if enable && !is_enabled {
-            self.put_maintenance(now, service, reason, token);
+            let reason = self.fit_text("", reason.to_owned());
+            self.put_maintenance(now, service, &reason, token);
         }
 
         if let Some(check) = self.registry.check(&id) {

@@ -20,6 +20,7 @@
 //! | `local_users.rs` | the users of the machine that may register scripts |
 //! | `registry.rs` | the registered services and checks |
 //! | `register.rs` | registration and deregistration |
+//! | `capacity.rs`, `size.rs` | the limits on their number and memory |
 //! | `maintenance.rs` | maintenance mode |
 //! | `repeats.rs` | thresholds of consecutive results before a status changes |
 //! | `evidence.rs` | the times at which passing results were observed |
@@ -36,12 +37,13 @@
 //! | `alias.rs`, `other_nodes.rs` | alias checks, which mirror the health of a service or node |
 //! | `schedule.rs` | the times at which checks run and expire |
 //! | `check_status.rs` | conversion of a check result into a status and output |
-//! | `sync.rs`, `compare.rs`, `item.rs` | anti-entropy |
+//! | `sync.rs`, `compare.rs`, `paging.rs`, `item.rs` | anti-entropy |
 //! | `reports.rs` | the results of checks whose token is refused |
 //! | `visibility.rs`, `waits.rs` | calls that wait until their changes are in the catalog |
 //! | `tokens.rs` | the choice of ACL token for a service or check |
 
 mod alias;
+mod capacity;
 mod change;
 mod check_status;
 mod compare;
@@ -56,6 +58,7 @@ mod local_health;
 mod local_users;
 mod maintenance;
 mod other_nodes;
+mod paging;
 mod persisted;
 mod register;
 mod registry;
@@ -64,6 +67,7 @@ mod repeats;
 mod reports;
 mod restore;
 mod schedule;
+mod size;
 mod startup;
 mod state;
 mod state_files;
@@ -99,10 +103,12 @@ use crate::id::CheckRunId;
 use crate::rng::Rng;
 use crate::services::check_run::CheckRun;
 use crate::time::Instant;
+use capacity::Capacity;
 use first_runs::FirstRuns;
 use hidden::Hidden;
 pub(crate) use hidden::count_services;
 use other_nodes::OtherNodes;
+use paging::Paging;
 use registry::Registry;
 use schedule::{Due, Schedule};
 pub(crate) use startup::SYNCING_TAG;
@@ -149,6 +155,8 @@ pub struct Registrations {
     /// Whether ACL rules are enforced for agents, nodes and the agent's own services.
     enforces_rules: bool,
     registry: Registry,
+    pub(crate) capacity: Capacity,
+    paging: Paging,
     schedule: Schedule,
     sync: Sync,
     hidden: Hidden,
@@ -183,6 +191,8 @@ impl Registrations {
             enforces_rules: config.acl.is_on() && config.acl.enforced.version_8,
             options,
             registry: Registry::default(),
+            capacity: Capacity::default(),
+            paging: Paging::default(),
             schedule: Schedule::default(),
             sync: Sync::new(now),
             hidden: Hidden::default(),

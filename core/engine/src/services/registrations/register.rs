@@ -1,5 +1,6 @@
 //! Registration and deregistration of services and checks.
 
+use super::capacity::OmittedChecks;
 use super::change::Change;
 use super::definition::{
     self, ScriptAuthor, StatusSource, ValidService, status_source, validate_check, validate_service,
@@ -9,12 +10,12 @@ use super::persisted::{CHECKS, SERVICES, StateFileChange, delete, persist_regist
 use super::registry::{Check, Origin, Service};
 use super::repeats::Thresholds;
 use super::schedule::Due;
+use super::size::{ServiceSize, Size};
 use super::sync::{Deregistered, Item, is_same_id};
 use super::{RegistrationEvent, Registrations, RegistrationsOutput};
 use crate::api::agent::{CheckDefinition, ServiceDefinition};
 use crate::api::health::{CRITICAL, SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, catalog};
-use crate::error::Busy;
 use crate::time::{Duration, Instant};
 
 /// The policy for choosing a check's initial status when the check is registered again.
@@ -49,15 +50,18 @@ impl Registrations {
     /// Performs [`Self::register_service`] in memory.
     pub(crate) fn apply_service(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
         let valid = validate_service(definition, &self.options, Origin::Client)?;
-        self.check_capacity(&valid)?;
+        self.check_capacity_for_service(&valid, OmittedChecks::Stay)?;
+        Ok(self.accept_service(now, valid))
+    }
 
+    fn accept_service(&mut self, now: Instant, valid: ValidService) -> Change {
         let mut change = Change::default();
         change.set_service(&valid.service.id, persist_service(&valid.service));
         for check in &valid.checks {
             change.set_check(&check.id, &check.service_id, self.registry.check(&check.id), persist_registered(check));
         }
         self.put_service(now, valid, Origin::Client);
-        Ok(change)
+        change
     }
 
     /// Returns the checks that a client's service definition would register, with their IDs filled in. Returns an empty
@@ -81,8 +85,11 @@ impl Registrations {
 
     /// Performs [`Self::replace_service`] in memory.
     pub(crate) fn apply_replacement(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
-        let ValidService { service, checks } = validate_service(definition, &self.options, Origin::Client)?;
-        let mut change = self.apply_service(now, definition)?;
+        let valid = validate_service(definition, &self.options, Origin::Client)?;
+        self.check_capacity_for_service(&valid, OmittedChecks::Go)?;
+
+        let mut change = self.accept_service(now, valid.clone());
+        let ValidService { service, checks } = valid;
         let all = self.registry.checks_of(&service.id).filter_map(|id| self.registry.check(id));
         let others = all
             .filter(|old| old.source != StatusSource::Maintenance && checks.iter().all(|new| new.id != old.entry.id));
@@ -133,9 +140,7 @@ impl Registrations {
         if !check.service_id.is_empty() && self.registry.service(&check.service_id).is_none() {
             return Err(Error::NoSuchService(check.service_id));
         }
-        if self.registry.check(&check.id).is_none() {
-            self.check_capacity_for_checks(1)?;
-        }
+        self.check_capacity_for_check(&check)?;
 
         let mut change = Change::default();
         change.set_check(&check.id, &check.service_id, self.registry.check(&check.id), persist_registered(&check));
@@ -168,9 +173,10 @@ impl Registrations {
         self.are_aliases_stale = true;
         let token = valid.service.token.clone();
         let configured = (origin == Origin::File).then(|| Box::new(valid.service.clone()));
+        let size = ServiceSize::new(&valid.service);
         let entry = definition::catalog_entry(&self.node.name, valid.service);
         let (id, name) = (entry.id.clone(), entry.name.clone());
-        self.registry.put_service(Service { entry, token, origin, configured });
+        self.registry.put_service(Service { entry, token, origin, configured, size });
         self.sync.touch(Item::Service(id.clone()));
         for check in valid.checks {
             self.put_check(now, check, origin, InitialStatus::KeepAny);
@@ -203,6 +209,7 @@ impl Registrations {
         let script_author = ScriptAuthor::of(&definition, &self.options, origin);
         let repeats = Thresholds::of(&definition.options());
         let configured = (origin == Origin::File).then(|| Box::new(definition.clone()));
+        let size = Size::from_definition(&definition);
         let CheckDefinition { id, name, notes, service_id, status, token, .. } = definition;
         let status = if status.is_empty() { CRITICAL.to_owned() } else { status };
         let entry = catalog::Check { id, name, notes, service_id, status, ..catalog::Check::default() };
@@ -213,6 +220,7 @@ impl Registrations {
                 token,
                 origin,
                 configured,
+                size,
                 source,
                 script_author,
                 has_result: false,
@@ -356,24 +364,5 @@ impl Registrations {
     fn deregistration(&self, item: &Item, token: &str, origin: Origin) -> Deregistered {
         let token = self.tokens.of(token, origin).to_owned();
         Deregistered { token, uses_own_token: self.sync.may_be_foreign(item), service: String::new() }
-    }
-
-    fn check_capacity(&self, valid: &ValidService) -> Result<(), Error> {
-        let is_new = self.registry.service(&valid.service.id).is_none();
-        let limit = self.options.services;
-        if is_new && self.registry.services().len() >= limit {
-            return Err(Error::Busy { what: Busy::Services, limit: limit as u64 });
-        }
-        self.check_capacity_for_checks(
-            valid.checks.iter().filter(|check| self.registry.check(&check.id).is_none()).count(),
-        )
-    }
-
-    pub(super) fn check_capacity_for_checks(&self, new: usize) -> Result<(), Error> {
-        let limit = self.options.checks;
-        if new > 0 && self.registry.checks().len() + new > limit {
-            return Err(Error::Busy { what: Busy::Checks, limit: limit as u64 });
-        }
-        Ok(())
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::definition::{ScriptAuthor, StatusSource};
 use super::evidence::Evidence;
 use super::repeats::Thresholds;
+use super::size::{ServiceSize, Size};
 use super::sync::folded;
 use crate::api::agent::{CheckDefinition, ServiceDefinition};
 use crate::api::catalog;
@@ -30,6 +31,7 @@ pub(super) struct Service {
     pub(super) origin: Origin,
     /// The definition without its checks, if it comes from a configuration file.
     pub(super) configured: Option<Box<ServiceDefinition>>,
+    pub(super) size: ServiceSize,
 }
 
 /// A registered check.
@@ -42,6 +44,8 @@ pub(super) struct Check {
     pub(super) origin: Origin,
     /// The definition, if it comes from a configuration file.
     pub(super) configured: Option<Box<CheckDefinition>>,
+    /// The check's memory, without its output and the fields that it repeats from its service.
+    pub(super) size: Size,
     pub(super) source: StatusSource,
     /// The author of a script check, or `None` for other checks.
     pub(super) script_author: Option<ScriptAuthor>,
@@ -74,6 +78,7 @@ impl Check {
     /// Creates a check that neither runs nor accepts updates.
     pub(super) fn with_fixed_status(entry: catalog::Check, token: &str, source: StatusSource) -> Self {
         Self {
+            size: Size::from_row(&entry),
             entry,
             token: token.to_owned(),
             origin: Origin::Client,
@@ -106,6 +111,8 @@ pub(super) struct Registry {
     service_ids: CaseInsensitiveIndex,
     check_ids: CaseInsensitiveIndex,
     counts: Counts,
+    /// The memory of all services and checks.
+    size: Size,
 }
 
 /// A case-insensitive index of IDs. Each entry holds the case-folded ID and the ID as it was registered.
@@ -160,6 +167,24 @@ impl Registry {
         Counts { services: self.services.len(), checks: self.checks.len(), ..self.counts }
     }
 
+    pub(super) const fn size(&self) -> Size {
+        self.size
+    }
+
+    /// Returns the memory that a check adds to the registry.
+    pub(super) fn size_of(&self, check: &Check) -> Size {
+        check.size + Size::from_text(&check.entry.output) + self.size_per_check(&check.entry.service_id)
+    }
+
+    /// Returns the memory of the fields that a check repeats from `service`.
+    pub(super) fn size_per_check(&self, service: &str) -> Size {
+        self.services.get(service).map(|service| service.size.per_check).unwrap_or_default()
+    }
+
+    fn size_of_service(&self, service: &Service) -> Size {
+        service.size.with_checks(self.of_service.get(&service.entry.id).map_or(0, BTreeSet::len))
+    }
+
     pub(super) const fn services(&self) -> &BTreeMap<String, Service> {
         &self.services
     }
@@ -190,9 +215,19 @@ impl Registry {
         self.checks.get(id)
     }
 
-    /// Returns a mutable reference to a check. The caller must not change the check's service ID.
+    /// Returns a mutable reference to a check. The caller must not change the check's service ID or output.
     pub(super) fn check_mut(&mut self, id: &str) -> Option<&mut Check> {
         self.checks.get_mut(id)
+    }
+
+    /// Replaces a check's output, and returns the check.
+    pub(super) fn set_output(&mut self, id: &str, mut output: String) -> Option<&mut Check> {
+        let check = self.checks.get_mut(id)?;
+        // Only the length is counted.
+        output.shrink_to_fit();
+        self.size = self.size + Size::from_text(&output) - Size::from_text(&check.entry.output);
+        check.entry.output = output;
+        Some(check)
     }
 
     /// Returns the IDs of a service's checks, or of the node's checks if `service` is empty.
@@ -201,13 +236,17 @@ impl Registry {
     }
 
     pub(super) fn put_service(&mut self, service: Service) {
+        self.remove_service(&service.entry.id);
+        self.size = self.size + self.size_of_service(&service);
         self.service_ids.insert(&service.entry.id);
         self.services.insert(service.entry.id.clone(), service);
     }
 
     pub(super) fn remove_service(&mut self, id: &str) -> Option<Service> {
         self.service_ids.remove(id);
-        self.services.remove(id)
+        let service = self.services.remove(id)?;
+        self.size = self.size - self.size_of_service(&service);
+        Some(service)
     }
 
     pub(super) fn put_check(&mut self, check: Check) {
@@ -216,12 +255,14 @@ impl Registry {
         self.of_service.entry(check.entry.service_id.clone()).or_default().insert(id.clone());
         self.counts.of(&check.source).into_iter().for_each(|count| *count += 1);
         self.check_ids.insert(&id);
+        self.size = self.size + self.size_of(&check);
         self.checks.insert(id, check);
     }
 
     pub(super) fn remove_check(&mut self, id: &str) -> Option<Check> {
         let check = self.checks.remove(id)?;
         self.check_ids.remove(id);
+        self.size = self.size - self.size_of(&check);
         self.counts.of(&check.source).into_iter().for_each(|count| *count -= 1);
         if let Some(ids) = self.of_service.get_mut(&check.entry.service_id) {
             ids.remove(id);
@@ -239,6 +280,8 @@ impl Registry {
         let there: BTreeSet<_> = self.checks.iter().map(|(id, check)| (&check.entry.service_id, id)).collect();
         assert_eq!(indexed, there);
         assert_eq!((self.service_ids.0.len(), self.check_ids.0.len()), (self.services.len(), self.checks.len()));
+        let services = self.services.values().map(|service| service.size.with_checks(0));
+        assert_eq!(self.size, services.chain(self.checks.values().map(|check| self.size_of(check))).sum());
         let of_kind =
             |wanted: fn(&StatusSource) -> bool| self.checks.values().filter(|check| wanted(&check.source)).count();
         assert_eq!(self.counts.ttls, of_kind(|kind| matches!(kind, StatusSource::Ttl(_))));

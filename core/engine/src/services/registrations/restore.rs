@@ -196,13 +196,14 @@ impl Registrations {
         };
 
         check.has_result = !remaining.is_zero();
-        if check.has_result || state.until == Some(EXPIRED) {
+        let output = if check.has_result || state.until == Some(EXPIRED) {
             check.entry.status = state.status;
-            check.entry.output = state.output;
+            state.output
         } else {
             CRITICAL.clone_into(&mut check.entry.status);
-            check.entry.output = check_status::ttl_expired(&state.output);
-        }
+            check_status::ttl_expired(&state.output)
+        };
+        let Some(check) = self.registry.set_output(&state.id, output) else { return };
         check.critical_since = (check.entry.status == CRITICAL).then_some(now);
         check.awaits_first_result = false;
         check.is_persisted = true;

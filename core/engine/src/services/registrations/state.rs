@@ -141,6 +141,7 @@ impl Registrations {
     /// immediately. If only the output changed, the sync is deferred. Without that delay, a check whose output keeps
     /// changing would cause a write on every run.
     pub(super) fn set_state(&mut self, now: Instant, id: &str, status: &str, output: String) {
+        let Some(output) = self.check(id).map(|old| self.fit_text(&old.output, output)) else { return };
         let interval = self.options.output_interval;
         let changed = |output| RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned(), output };
         let Some(check) = self.registry.check_mut(id) else { return };
@@ -154,7 +155,7 @@ impl Registrations {
         if same_status && same_output {
             return;
         }
-        check.entry.output = output;
+        let Some(check) = self.registry.set_output(id, output) else { return };
         self.are_aliases_stale = true;
         if same_status && !is_first && !interval.is_zero() {
             let due = Due::Output(id.to_owned());

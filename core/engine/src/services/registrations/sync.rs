@@ -473,6 +473,16 @@ impl Sync {
         }
     }
 
+    /// Returns the number under which the read `number` continues with its next page, and restarts the timeout.
+    pub(super) fn continue_read(&mut self, now: Instant, number: u64) -> u64 {
+        let next = self.next_number();
+        if let Some(comparison) = &mut self.comparison {
+            comparison.numbers = comparison.numbers.map(|read| if read == number { next } else { read });
+            comparison.since = now;
+        }
+        next
+    }
+
     /// Returns whether request `number` is a catalog read for the anti-entropy comparison in progress.
     pub(super) fn is_read(&self, number: u64) -> bool {
         self.comparison.as_ref().is_some_and(|comparison| comparison.numbers.contains(&number))

@@ -134,6 +134,8 @@ pub struct Store {
     pub(crate) epochs: epochs::Epochs,
     /// The suspension of the default quota. The leader's [`grace_entry`] decides it.
     pub(crate) quota_grace: QuotaGrace,
+    /// Whether the data is older than protocol 13, which made the default quota follow soft memory limits.
+    predates_soft_limits: bool,
 }
 
 /// The result of applying a command.

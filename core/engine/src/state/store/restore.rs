@@ -310,6 +310,7 @@ impl Store {
             // Keep the epochs, which describe this log.
             epochs: _,
             quota_grace: _,
+            predates_soft_limits: _,
         } = image;
         self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();

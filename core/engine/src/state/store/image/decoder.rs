@@ -281,6 +281,7 @@ impl Decoder {
             Kind::Epoch => self.store.protocol >= Protocol::V12 && (Kind::Kv..=next).contains(&last),
             Kind::Quota => self.store.protocol >= Protocol::V12 && (Kind::Kv..next).contains(&last),
             Kind::KeptQuotaGrace => self.store.protocol >= Protocol::V13 && (Kind::Kv..Kind::Quota).contains(&last),
+            Kind::SoftLimits => self.store.protocol >= Protocol::V13 && (Kind::Kv..next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -410,6 +411,7 @@ impl Decoder {
             Row::Epoch { start, id } => self.store.epochs.load(Epoch { start, id }, visible)?,
             Row::Quota { has_grace: true } => self.store.quota_grace = QuotaGrace::Undecided,
             Row::KeptQuotaGrace { is_kept: true } => self.store.quota_grace = QuotaGrace::Kept,
+            Row::SoftLimits { only_warn } => self.store.predates_soft_limits = only_warn,
             Row::Quota { .. } | Row::KeptQuotaGrace { .. } => {}
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }

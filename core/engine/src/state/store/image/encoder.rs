@@ -77,6 +77,7 @@ pub(super) enum Next {
     Writers(Option<u64>),
     Epochs(Option<usize>),
     Quota,
+    SoftLimits,
     End,
     Nothing,
 }
@@ -207,6 +208,10 @@ fn table_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
         Next::Results | Next::Writers(_) => result_rows(store, next, chunk),
         Next::Epochs(after) => epoch_rows(store, *after, chunk),
         Next::Quota => quota_row(store, chunk),
+        Next::SoftLimits if store.predates_soft_limits => {
+            chunk.fill_one(Row::SoftLimits { only_warn: true }, Next::SoftLimits, Next::End)
+        }
+        Next::SoftLimits => Next::End,
         _ => other_rows(store, next, chunk),
     }
 }
@@ -478,11 +483,11 @@ fn epoch_rows(store: &Store, after: Option<usize>, chunk: &mut Chunk) -> Next {
 /// Adds the suspension of the default quota to `chunk`, if there is one. Returns the next position.
 fn quota_row(store: &Store, chunk: &mut Chunk) -> Next {
     let row = match store.quota_grace {
-        QuotaGrace::Ended => return Next::End,
+        QuotaGrace::Ended => return Next::SoftLimits,
         QuotaGrace::Undecided => Row::Quota { has_grace: true },
         QuotaGrace::Kept => Row::KeptQuotaGrace { is_kept: true },
     };
-    chunk.fill_one(row, Next::Quota, Next::End)
+    chunk.fill_one(row, Next::Quota, Next::SoftLimits)
 }
 
 /// A chunk that is being filled.

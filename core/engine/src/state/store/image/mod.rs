@@ -76,6 +76,7 @@
 //! | 42 | `Epoch` | from protocol 12 on: first index and ID of a recent epoch of the log |
 //! | 43 | `Quota` | from protocol 12 on, while the default quota is suspended after the upgrade: a flag |
 //! | 44 | `KeptQuotaGrace` | from protocol 13 on, instead of `Quota` once that suspension is permanent: a flag |
+//! | 45 | `SoftLimits` | from protocol 13 on, if soft memory limits do not lower the quota: a flag |
 //! | 255 | `End` | number of preceding chunks and rows, checksum of those chunks' checksums |
 //!
 //! New kinds get the next free numbers. Each new field or kind belongs to a [protocol](crate::protocol) version, and

@@ -108,6 +108,7 @@ rows! {
     42 Epoch { start: Index, id: u64 }
     43 Quota { has_grace: bool }
     44 KeptQuotaGrace { is_kept: bool }
+    45 SoftLimits { only_warn: bool }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 
