@@ -33,6 +33,9 @@ pub(super) fn sizes(rng: &mut Rng) -> CheckOutcome {
     let envelope = cluster.sent.pop().expect("the list should have a reply").envelope;
     check_encoding(rng, &envelope)?;
 
+    // Replies without chunks count towards the budget for this long.
+    cluster.run(millis(50));
+
     // The instances share one large node record, so the test needs little memory.
     let register = |node, size| catalog::Request::Register(registration(node, &"x".repeat(size), "0"));
     cluster.must(0, register("large", 500_000))?;
