@@ -36,10 +36,7 @@ impl Agent {
             if self.services.registrations.has_hidden_services() {
                 conditions.push(Condition::new(Level::Warning, Kind::HiddenServices));
             }
-            if self.diagnosis.gossip_port.is_blocked(self.cx.now) {
-                let detail = self.cx.config.gossip.address.to_string();
-                conditions.push(Condition { level: Level::Failing, kind: Kind::GossipPort, detail });
-            }
+            conditions.extend(self.gossip_port_condition());
         } else {
             conditions.extend(self.catalog_condition());
         }
@@ -62,6 +59,20 @@ impl Agent {
             self.membership.conditions = conditions;
             self.membership.update_tags(&self.cx);
         }
+    }
+
+    /// Returns a server's report that its gossip port may be blocked.
+    fn gossip_port_condition(&mut self) -> Option<Condition> {
+        let is_unanswered = self.diagnosis.failed_probes.observe(&self.membership.gossip);
+        let level = if self.diagnosis.gossip_port.is_blocked(self.cx.now) {
+            Level::Failing
+        } else if is_unanswered && self.raft.members().voter_count() == 1 {
+            // All other agents may really have died.
+            Level::Warning
+        } else {
+            return None;
+        };
+        Some(Condition { level, kind: Kind::GossipPort, detail: self.cx.config.gossip.address.to_string() })
     }
 
     /// Runs a round of queries to the server ports, if one is due.

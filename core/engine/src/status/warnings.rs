@@ -250,6 +250,10 @@ impl Condition {
                 };
                 format!("{name} is unreachable from {who}. Run `lictor members -wan` there to list its servers.")
             }
+            Kind::GossipPort if self.level == Level::Warning => format!(
+                "No agent answers the gossip of {who}{at}, so the health of nodes may be wrong. Check that its firewall \
+                 admits UDP and TCP to the gossip port."
+            ),
             Kind::GossipPort => format!(
                 "No other server answers the gossip of {who}{at}, so dead nodes may keep their services and locks. Check \
                  that the servers' firewalls admit UDP and TCP to the gossip port."

@@ -6,7 +6,7 @@ use lictor_core::identity::NotReady;
 use lictor_core::protocol::Protocol;
 use lictor_core::status::{Kind, Level};
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, client, expecting_server, gossip_address, peer_id};
+use lictor_sim::cluster::{address, client, expecting_server, gossip_address, initial_servers, peer_id};
 
 use crate::support::{ClusterExt as _, SECOND, run_inspected, three_servers, warnings};
 
@@ -179,16 +179,27 @@ fn stalled_leader_blames_only_a_dead_follower() {
 }
 
 #[test]
-fn only_server_fails_a_dead_node_although_it_is_deaf() {
+fn only_server_names_its_gossip_port_while_no_agent_answers() {
     let mut cluster = Cluster::new(1);
-    lictor_sim::cluster::initial_servers(1).into_iter().for_each(|config| cluster.start(config));
+    for config in initial_servers(1) {
+        cluster.start(config);
+    }
     for host in 2..=9 {
         cluster.start(client(host));
         cluster.join(host, 1);
     }
     cluster.run(SECOND * 5);
 
+    cluster.kill(DYING);
+    run_inspected(&mut cluster, 10);
+    assert_eq!(warnings(&cluster, 1), []);
+
     cluster.drop_gossip(1);
-    (2..=9).for_each(|host| cluster.kill(host));
-    assert!(cluster.run_until(SECOND * 60, |cluster| (2..=9).all(|host| is_critical(cluster, host))));
+    run_inspected(&mut cluster, 35);
+    let warning = warnings(&cluster, 1).remove(0);
+    assert_eq!((warning.level, warning.kind), (Level::Warning, Kind::GossipPort));
+
+    cluster.heal();
+    run_inspected(&mut cluster, 20);
+    assert_eq!(warnings(&cluster, 1), []);
 }
