@@ -17,6 +17,13 @@ use crate::harness::{CheckOutcome, RngExt as _};
 /// Checks that a blocking query returns after its wait time if nothing changes. The agent may add a jitter of up to
 /// 1/16 of the wait time.
 pub(super) fn wait_times(rng: &mut Rng) -> CheckOutcome {
+    check_wait_times(rng, false)?;
+    check_wait_times(rng, true)
+}
+
+/// Checks the wait times of queries that all watch one key if `is_shared`, and otherwise different keys.
+fn check_wait_times(rng: &mut Rng, is_shared: bool) -> CheckOutcome {
+    const CLIENT: usize = 3;
     let (longest, patience) = (millis(rng.between(1_000, 4_000)), millis(rng.between(100, 2_000)));
     let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
         (config.limits.max_wait, config.limits.forward_wait) = (longest, patience);
@@ -30,9 +37,10 @@ pub(super) fn wait_times(rng: &mut Rng) -> CheckOutcome {
         let drawn = millis(rng.between(1, 4_000));
         let wait = *rng.pick(&[None, Some(Duration::ZERO), Some(longest * 2), Some(drawn), Some(drawn)]);
         let none = String::new;
+        let key = if is_shared { "k".to_owned() } else { format!("k{number}") };
         let request = match number % 3 {
-            0 => blocking(get("k", ReadOptions::default()), index, wait),
-            1 => blocking(get("k", stale()), index, wait),
+            0 => blocking(get(&key, ReadOptions::default()), index, wait),
+            1 => blocking(get(&key, stale()), index, wait),
             _ => event::Request::List {
                 name: none(),
                 node_filter: none(),
@@ -61,7 +69,9 @@ pub(super) fn wait_times(rng: &mut Rng) -> CheckOutcome {
         has_jitter |= took > Some(wait + wait / 32);
     }
     same!("blocking/jitter", has_jitter, true, "whether any query waited more than 1/32 longer");
-    for (sent, forward) in cluster.forwards() {
+
+    // A client agent times the queries of a copy itself.
+    for (sent, forward) in cluster.forwards().filter(|(sent, _)| !is_shared || sent.from != CLIENT) {
         let deadline = forward.call.request.read_options().and_then(|read| read.wait).map(|wait| sent.at + wait);
         let is_reply = |other: &&Sent| {
             matches!(other.envelope.body, Body::ForwardReply { id, .. } if id == forward.id) && other.to == sent.from
