@@ -1,6 +1,6 @@
 //! Tests clusters that form and shrink without an operator: passive servers, the last voter, and ephemeral agents.
 
-use lictor_core::api::agent::Request;
+use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::operator::Autopilot;
 use lictor_core::config::Config;
 use lictor_core::gossip::Status;
@@ -141,6 +141,18 @@ fn ephemeral_agent_is_removed_after_its_timeout_and_returns_by_itself() {
         cluster.catalog().get("n9").is_some_and(|node| node.0 == "passing")
             && cluster.agent(1).gossip().member("n9").is_some_and(|member| member.status() == Status::Alive)
     }));
+}
+
+#[test]
+fn paused_agent_registers_its_services_again_soon_after_its_removal() {
+    let mut cluster = with_ephemeral_agent();
+    let service = ServiceDefinition { name: "web".to_owned(), ..ServiceDefinition::default() };
+    cluster.ask(9, Request::RegisterService(Box::new(service))).unwrap();
+    cluster.run(SECOND);
+    cluster.pause(9, SECOND * 30);
+    cluster.run(SECOND * 29);
+    assert!(is_removed(&cluster));
+    assert!(cluster.run_until(SECOND * 10, |cluster| cluster.agent(1).store().services_of("n9").count() == 1));
 }
 
 #[test]

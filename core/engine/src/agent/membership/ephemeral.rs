@@ -11,9 +11,9 @@ use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::raft_view::RaftView;
 use crate::gossip::member::Intent;
-use crate::gossip::{Member, Name, Status};
+use crate::gossip::{Event, Member, Name, Status};
 use crate::peers::pool_view::UNSEEN_GRACE;
-use crate::peers::server_info::reconnect_timeout_of;
+use crate::peers::server_info::{is_server, reconnect_timeout_of};
 use crate::time::Duration;
 
 /// The state of an agent that is ephemeral itself.
@@ -55,7 +55,20 @@ impl Membership {
         }
     }
 
-    /// Makes this ephemeral agent register its services again if it may have been removed.
+    /// Makes this ephemeral agent register its services again if an event shows that it has been out of contact. An agent
+    /// whose incarnation has risen since its removal has nothing to refute, and would not notice otherwise.
+    pub(super) fn detect_reconnection(&self, cx: &mut Context, event: &Event) {
+        let was_absent = match event {
+            Event::Refuted { .. } => true,
+            Event::Joined(member) => is_server(member),
+            _ => false,
+        };
+        if was_absent && self.ephemeral.is_some() {
+            cx.act(Action::Readmitted);
+        }
+    }
+
+    /// Makes this ephemeral agent register its services again if it has joined, or has refuted its removal.
     pub(super) fn detect_readmission(&mut self, cx: &mut Context) {
         let Some(ephemeral) = &mut self.ephemeral else { return };
         let intent = self.gossip.member(&cx.config.name).and_then(Member::intent);

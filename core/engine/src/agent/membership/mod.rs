@@ -382,6 +382,7 @@ impl Membership {
             if let GossipEvent::Joined(member) | GossipEvent::Updated(member) = &event {
                 self.affiliation.handle_joined(member);
             }
+            self.detect_reconnection(cx, &event);
             match event {
                 GossipEvent::Joined(member)
                 | GossipEvent::Updated(member)
