@@ -10,7 +10,7 @@ use crate::api::{catalog, footprint};
 use crate::peers::wire;
 
 /// The memory of an item's entries in the tables, the schedule and the state of anti-entropy.
-const ENTRY_BYTES: usize = 850;
+const ENTRY_BYTES: usize = 1_150;
 
 /// The number of tables that have their own copy of an item's ID.
 const ID_COPIES: usize = 7;
