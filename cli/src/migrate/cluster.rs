@@ -2,7 +2,9 @@
 //! A trial conversion of a snapshot finds everything else.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{BufReader, Seek as _};
+use std::time::{Duration, UNIX_EPOCH};
 
 use hyper::StatusCode;
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
@@ -34,6 +36,9 @@ const OPTIONAL_LISTS: [(&str, &str, &str); 4] = [
 
 /// The fields of a catalog check's `Definition` that Lictor does not store. External monitors read them.
 const UNSTORED_FIELDS: [&str; 5] = ["DisableRedirects", "H2PING", "OSService", "TCPUseTLS", "UDP"];
+
+/// The maximum number of requests for a snapshot.
+const SNAPSHOT_ATTEMPTS: u64 = 3;
 
 /// A check in the catalog.
 #[derive(Default, Deserialize)]
@@ -134,10 +139,27 @@ fn optional_list(
     Ok(())
 }
 
-fn snapshot(client: &Client, report: &mut Report) -> Result<(), Error> {
+/// Downloads a snapshot into a temporary file. Retries after status 500, which Consul sometimes returns when all machines
+/// run the check at once.
+fn download_snapshot(client: &Client) -> Result<File, Error> {
     let unwritable = |error| Error::Unsupported(format!("{error}. Set TMPDIR to a writable directory"));
-    let mut file = tempfile::tempfile().map_err(unwritable)?;
-    client.download("snapshot", &mut file)?.ok()?;
+    let mut attempt = 1;
+    loop {
+        let mut file = tempfile::tempfile().map_err(unwritable)?;
+        match client.download("snapshot", &mut file)?.ok() {
+            Err(Error::Status { status: StatusCode::INTERNAL_SERVER_ERROR, .. }) if attempt < SNAPSHOT_ATTEMPTS => {}
+            result => return result.map(|_| file),
+        }
+
+        // The jitter keeps the machines from retrying together.
+        let jitter = UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros() % 1000;
+        std::thread::sleep(Duration::from_millis(500 * attempt + u64::from(jitter)));
+        attempt += 1;
+    }
+}
+
+fn snapshot(client: &Client, report: &mut Report) -> Result<(), Error> {
+    let mut file = download_snapshot(client)?;
     file.rewind().map_err(Error::Output)?;
     if !consul::is_one(BufReader::new(&file)) {
         return Err(Error::Unsupported(

@@ -153,16 +153,20 @@ fn refusal_names_the_file_and_the_guide() {
     }
 }
 
-/// Answers each GET request with the first route whose path is part of the request line, or with status 404.
-fn serve(listener: TcpListener, routes: Vec<(&'static str, u16, Vec<u8>)>) -> SocketAddr {
+/// Answers each GET request with the first route whose path is part of the request line, or with status 404. A route
+/// with the body `transient` answers only once.
+fn serve(listener: TcpListener, mut routes: Vec<(&'static str, u16, Vec<u8>)>) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let head: Vec<_> =
                 BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
             assert!(head[0].starts_with("GET "), "{head:?}");
-            let (_, status, body) =
-                routes.iter().find(|route| head[0].contains(route.0)).cloned().unwrap_or(("", 404, Vec::new()));
+            let (_, status, body) = match routes.iter().position(|route| head[0].contains(route.0)) {
+                Some(index) if routes[index].2 == b"transient" => routes.remove(index),
+                Some(index) => routes[index].clone(),
+                None => ("", 404, Vec::new()),
+            };
             write!(stream, "HTTP/1.1 {status} \r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len())
                 .unwrap();
             stream.write_all(&body).unwrap();
@@ -200,6 +204,9 @@ fn check_and_save_read_a_consul_cluster() {
     }
     assert_eq!(check(plain), (0, json!([])));
     assert_eq!(check(consul(vec![("snapshot", 403, Vec::new())])).0, 1);
+    for (failures, status) in [(2, 0), (3, 1)] {
+        assert_eq!(check(consul(vec![("snapshot", 500, b"transient".to_vec()); failures])).0, status);
+    }
     assert_eq!(check(agent.address()).0, 1);
     let settings = json!({
         "RetryJoinLAN": ["provider=aws"], "ReadReplica": true, "MaxQueryTime": "1h0m0s", "CheckOutputMaxSize": 4096,
