@@ -133,10 +133,12 @@ mod tests {
             (r#"{"acl_default_policy": "maybe"}"#, "Unsupported default ACL policy: maybe"),
             (r#"{"log_level": "loud"}"#, "Invalid log level"),
             (r#"{"retry_join": ["provider=aws tag_key=a"]}"#, "cannot join"),
+            (r#"{"retry_join": ["provder=aws secret_access_key=hunter2"]}"#, "name is missing"),
+            (r#"{"retry_join": ["provider=aws secret_access_key=hunter2", {}]}"#, "must be a list"),
             (r#"{"services": [{"id": "mail-1"}]}"#, "Failed to register service 'mail-1': Service name missing"),
         ] {
             let error = validated(text).unwrap_err();
-            assert!(error.contains(why), "{text}: {error}");
+            assert!(error.contains(why) && !error.contains("hunter2"), "{text}: {error}");
         }
     }
 }

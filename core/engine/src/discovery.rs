@@ -35,9 +35,8 @@ pub fn command_of(entry: &str) -> Option<&str> {
 #[must_use]
 pub fn is_cloud_entry(entry: &str) -> bool {
     // No address contains `=`. The check is loose, because errors about an address quote all of it.
-    let names_provider =
-        entry.split('=').rev().skip(1).any(|key| key.trim_end_matches([' ', '"']).ends_with("provider"));
-    names_provider && command_of(entry).is_none()
+    let mut keys = entry.split('=').rev().skip(1).map(|before| before.trim_end_matches([' ', '"']));
+    keys.any(|key| key.ends_with("provider") || key.ends_with("secret_access_key")) && command_of(entry).is_none()
 }
 
 /// Returns the command that finds the addresses of a `retry_join` entry, or `None` if the entry is an address.

@@ -135,6 +135,10 @@ fn mistyped(key: &str, expected: &str, kind: &str, value: &Value) -> String {
 }
 
 pub(crate) fn wrong(key: &str, expected: &str, value: &Value) -> String {
+    // A cloud entry may contain credentials.
+    if lictor_core::discovery::is_cloud_entry(&value.to_string()) {
+        return format!("'{key}' must be {expected}");
+    }
     format!("'{key}' must be {expected}, not {value}")
 }
 
