@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, Seek as _};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use hyper::StatusCode;
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
@@ -38,7 +38,10 @@ const OPTIONAL_LISTS: [(&str, &str, &str); 4] = [
 const UNSTORED_FIELDS: [&str; 5] = ["DisableRedirects", "H2PING", "OSService", "TCPUseTLS", "UDP"];
 
 /// The maximum number of requests for a snapshot.
-const SNAPSHOT_ATTEMPTS: u64 = 3;
+const SNAPSHOT_ATTEMPTS: u32 = 5;
+
+/// The delay before the second request for a snapshot. Later delays grow linearly.
+const SNAPSHOT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A check in the catalog.
 #[derive(Default, Deserialize)]
@@ -139,8 +142,8 @@ fn optional_list(
     Ok(())
 }
 
-/// Downloads a snapshot into a temporary file. Retries after status 500, which Consul sometimes returns when all machines
-/// run the check at once.
+/// Downloads a snapshot into a temporary file. Retries after status 500, because Consul's leader sometimes resets the
+/// connection of a forwarded snapshot request.
 fn download_snapshot(client: &Client) -> Result<File, Error> {
     let unwritable = |error| Error::Unsupported(format!("{error}. Set TMPDIR to a writable directory"));
     let mut attempt = 1;
@@ -150,10 +153,7 @@ fn download_snapshot(client: &Client) -> Result<File, Error> {
             Err(Error::Status { status: StatusCode::INTERNAL_SERVER_ERROR, .. }) if attempt < SNAPSHOT_ATTEMPTS => {}
             result => return result.map(|_| file),
         }
-
-        // The jitter keeps the machines from retrying together.
-        let jitter = UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros() % 1000;
-        std::thread::sleep(Duration::from_millis(500 * attempt + u64::from(jitter)));
+        std::thread::sleep(SNAPSHOT_BACKOFF * attempt);
         attempt += 1;
     }
 }

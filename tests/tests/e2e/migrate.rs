@@ -204,7 +204,7 @@ fn check_and_save_read_a_consul_cluster() {
     }
     assert_eq!(check(plain), (0, json!([])));
     assert_eq!(check(consul(vec![("snapshot", 403, Vec::new())])).0, 1);
-    for (failures, status) in [(2, 0), (3, 1)] {
+    for (failures, status) in [(4, 0), (5, 1)] {
         assert_eq!(check(consul(vec![("snapshot", 500, b"transient".to_vec()); failures])).0, status);
     }
     assert_eq!(check(agent.address()).0, 1);
