@@ -13,8 +13,11 @@ use crate::kernel::disturbances::Channel;
 use crate::kernel::{CheckOutcome, World, log_fault};
 use crate::require;
 
-/// The interval at which the operator looks at the raft configuration, and the downtime of the followers.
+/// The interval at which the operator looks at the raft configuration.
 const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The downtime of the followers. Autopilot still counts a server as stable if it returns between two checks.
+const DOWNTIME: Duration = Duration::from_millis(1_500);
 
 /// The time in which the last voter begins or refuses its leave.
 const DECIDES_WITHIN: Duration = Duration::from_secs(8);
@@ -43,7 +46,7 @@ impl LastVoter {
             return Ok(());
         };
         for host in followers(world, leader) {
-            ask_to_leave(world, host, INTERVAL, if self.wipes { Return::Wiped } else { Return::Same });
+            ask_to_leave(world, host, DOWNTIME, if self.wipes { Return::Wiped } else { Return::Same });
         }
         self.dismiss_leader(world, leader)
     }
