@@ -168,10 +168,8 @@ impl Raft {
             return;
         }
 
-        // Only the annotation has the leader's own commit index. Without it, a heartbeat that is visibly capped does not
-        // show how far the leader has advanced since its last report.
-        let is_capped = commit < self.leader_commit.max(Index(1));
-        if annotation.is_some() || !is_capped {
+        // Only the annotation has the leader's own commit index.
+        if annotation.is_some() || !self.suspect_capped(commit) {
             self.note_leader_commit(commit);
         }
 

@@ -19,6 +19,8 @@ pub(super) struct Reports {
     applied: Option<Instant>,
     /// The later reports with their arrival times. Both the indexes and the times ascend.
     pending: VecDeque<(Index, Instant)>,
+    /// The time until which a stale server ignores the commit index of heartbeats without an annotation.
+    distrusted_until: Instant,
 }
 
 impl Reports {
@@ -76,6 +78,18 @@ impl Raft {
             return Duration::ZERO;
         }
         self.current_at().map_or(Self::UNKNOWN_STALENESS, |at| now.since(at))
+    }
+
+    /// Returns whether a heartbeat without an annotation may understate the leader's commit index.
+    ///
+    /// A visibly capped heartbeat does not show how far the leader has advanced since its last report. Neither do the
+    /// first heartbeats after a long lag: the leader needs time to send what it has committed meanwhile.
+    pub(super) fn suspect_capped(&mut self, commit: Index) -> bool {
+        let is_stale = self.staleness(self.now) > self.config.election_timeout;
+        if is_stale && commit < self.leader_commit {
+            self.reports.distrusted_until = self.now + self.config.election_timeout;
+        }
+        commit < self.leader_commit.max(Index(1)) || is_stale && self.now < self.reports.distrusted_until
     }
 
     /// Records a message from the leader. A heartbeat's own `commit` is capped, so the highest reported index counts.

@@ -319,7 +319,12 @@ fn capped_heartbeats_do_not_reduce_staleness() {
         assert!(raft.install(&meta));
         assert_eq!(raft.current_at(), current_at);
 
+        // After a long lag, the leader may still have to send newer entries.
         raft.handle_message(later, peer(2), heartbeat(9));
-        assert_eq!(raft.current_at(), Some(later));
+        assert_eq!(raft.current_at(), current_at.map(|_| later));
+
+        let idle = later + raft.config.election_timeout;
+        raft.handle_message(idle, peer(2), heartbeat(9));
+        assert_eq!(raft.current_at(), Some(idle));
     }
 }
