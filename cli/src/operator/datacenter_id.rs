@@ -37,7 +37,10 @@ pub(super) fn run(Args { data_dir }: Args) -> Result<(), CommandError> {
 
     let Some(id) = id else {
         let directory = data_dir.display();
-        let why = format!("{directory} is not the data directory of a client agent that has joined a cluster");
+        let why = format!(
+            "{directory} is not the data directory of a client agent that has joined a cluster: run this command on a client \
+             agent's machine, with that agent's data_dir"
+        );
         return Err(CommandError::error(why));
     };
     say!("{id}");
