@@ -226,7 +226,6 @@ impl Driver {
                 let _ = inspector.send(self.agent.conditions().to_vec());
             }
             Event::Quota(settings) => self.agent.handle(now, Incoming::Quota(settings)),
-            Event::ReconnectTimeout(timeout) => self.agent.handle(now, Incoming::ReconnectTimeout(timeout)),
             Event::Drain => self.agent.handle(now, Incoming::Drain),
             Event::Wake => {}
             Event::Input(input) => {

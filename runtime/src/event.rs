@@ -41,8 +41,6 @@ pub(crate) enum Event {
     Wake,
     /// The server's memory limit and configured quota.
     Quota(lictor_core::api::storage::Settings),
-    /// The reconnect timeout that a client agent advertises.
-    ReconnectTimeout(std::time::Duration),
     /// The announcement of a restart.
     Drain,
     /// A request for a graceful shutdown.

@@ -197,12 +197,6 @@ impl Handle {
         let _ = self.events.send(Event::Quota(settings));
     }
 
-    /// Asks the cluster to remove this client agent once it has been failed for `timeout`. A server ignores the call.
-    pub fn advertise_reconnect_timeout(&self, timeout: std::time::Duration) {
-        // The agent may have stopped.
-        let _ = self.events.send(Event::ReconnectTimeout(timeout));
-    }
-
     /// Returns the agent's clock.
     #[must_use]
     pub fn clock(&self) -> Clock {

@@ -130,6 +130,20 @@ impl Runtime {
     ///
     /// Fails like [`start`](Self::start).
     pub fn start_within(options: Options, networks: AllowedNetworks) -> Result<Self, StartError> {
+        Self::start_advertising(options, networks, None)
+    }
+
+    /// Starts an agent like [`start_within`](Self::start_within). A client agent asks the cluster to remove it once it has
+    /// been failed for `reconnect_timeout`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`start`](Self::start).
+    pub fn start_advertising(
+        options: Options,
+        networks: AllowedNetworks,
+        reconnect_timeout: Option<Duration>,
+    ) -> Result<Self, StartError> {
         let Options { mut config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard } = options;
         let gossip_address = gossip.address().map_err(StartError::Gossip)?;
         let address = match &listener {
@@ -169,8 +183,13 @@ impl Runtime {
         config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
         // Large messages are mostly writes, so an agent with room for fewer writes also queues fewer messages.
         let unread_bytes = config.limits.uncommitted_bytes.saturating_mul(2);
-        let agent = Agent::start_within(config, networks, seed, recovered, clock.now());
+        let mut agent = Agent::start_within(config, networks, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
+        if let Some(timeout) = reconnect_timeout {
+            // The first join must carry the tag, because the agent may die before it gossips an update.
+            agent.handle(clock.now(), lictor_core::io::Incoming::ReconnectTimeout(timeout));
+        }
+
         let (tasks, tasks_end) = TaskTracker::new(tokio::runtime::Handle::current(), events.clone());
         let tasks = tasks.guarded(guard);
         let keys = ClusterKeys::new(agent.gossip().encryption().cloned()).map_err(StartError::Gossip)?;

@@ -1,4 +1,4 @@
-//! Tests discovery commands, which are configured as `retry_join = ["exec=COMMAND"]`.
+//! Tests `retry_join`, mainly with discovery commands (`exec=COMMAND`).
 
 use std::fs;
 use std::path::Path;
@@ -108,4 +108,18 @@ fn only_retry_join_runs_commands() {
     assert_eq!(at_start.wait().code(), Some(1));
     assert!(at_start.output().contains("move the entry to retry_join"), "{}", at_start.output());
     assert!(!file.exists());
+}
+
+#[test]
+fn first_join_carries_the_reconnect_timeout() {
+    let (server, directory) = (Agent::dev(), tempfile::tempdir().unwrap());
+    let mut options = cluster::client("c", directory.path());
+    options.push(format!("-retry-join={}", server.gossip()));
+    options.push(r#"-hcl=advertise_reconnect_timeout = "10s""#.to_owned());
+    let _client = Agent::start(&options);
+
+    let member = until("the client agent has joined", || {
+        server.get("/v1/agent/members").json().as_array()?.iter().find(|member| member["Name"] == "c").cloned()
+    });
+    assert_eq!(member["Tags"]["rc_tm"], "10s");
 }

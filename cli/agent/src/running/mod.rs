@@ -145,11 +145,9 @@ impl Running {
             memory_shares::fit(&mut config, limit);
         }
         let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
-        let runtime = Runtime::start_within(options, plan.networks.clone()).map_err(|error| error.to_string())?;
+        let runtime = Runtime::start_advertising(options, plan.networks.clone(), plan.advertised_reconnect_timeout)
+            .map_err(|error| error.to_string())?;
         runtime.handle().set_quota(plan.quota());
-        if let Some(timeout) = plan.advertised_reconnect_timeout {
-            runtime.handle().advertise_reconnect_timeout(timeout);
-        }
         // Cloning a handle for each request would update three shared counters instead of one.
         let handle = Arc::new(runtime.handle());
         let call = move |call, extensions| {
