@@ -158,7 +158,7 @@ fn reads_leave_a_lagging_server_that_cannot_report_its_staleness() {
     // The values exceed the preallocated part of the log. A leader with a full disk hands over.
     cluster.fill_disk(server, true);
     for _ in 0..4 {
-        let _ = cluster.put_at(others(server)[0], "filler", &"x".repeat(64 << 10));
+        let _ = cluster.put_at(others(server)[0], "filler", "x".repeat(64 << 10).leak());
         cluster.run(SECOND * 2);
     }
     assert_eq!(cluster.put_at(others(server)[0], "k", "2"), DONE);
