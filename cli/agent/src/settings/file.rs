@@ -275,8 +275,12 @@ mod tests {
 
     #[test]
     fn every_supported_key_checks_its_type() {
-        let only_warns =
-            |key: &str| ["audit"].iter().chain(&ONCE_IGNORED).any(|section| key.starts_with(&format!("{section}.")));
+        let only_warns = |key: &str| {
+            ["audit"]
+                .iter()
+                .chain(&ONCE_IGNORED)
+                .any(|section| key == *section || key.starts_with(&format!("{section}.")))
+        };
         for key in SETTINGS.iter().flat_map(|setting| setting.keys).filter(|key| !only_warns(key)) {
             let object = key.rsplit('.').fold(json!([7]), |value, word| json!({ word: value }));
             let error = read(&object).unwrap_err();

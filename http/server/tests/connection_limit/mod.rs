@@ -113,6 +113,8 @@ async fn request_over_the_total_limit_waits_for_a_slot() {
 #[tokio::test]
 async fn urgent_requests_reach_the_agent_while_all_connections_are_in_use() {
     for options in both_limits(1) {
+        // With so small a total, one address gets three slots for urgent requests.
+        let options = Options { max_connections: options.max_connections.min(100), ..options };
         let (waiting, call) = blocker();
         let server = Server::start_hooked(&options, Hooks::default().on_readiness(|| Ok(())), call);
         let mut open = vec![blocked_client(&server, &waiting).await];
