@@ -21,10 +21,10 @@ fn probes(cluster: &Cluster, start: Instant) -> Vec<Duration> {
     probes.filter(|sent| sent.at >= start).map(|sent| sent.at.since(start)).collect()
 }
 
-/// Writes the key `k`, and returns a query that blocks until the next write.
-fn watch(route: &mut Route) -> Result<Request, String> {
-    route.cluster.must(route.server, put("k", 1))?;
-    let read = get("k", ReadOptions::default());
+/// Writes a key, and returns a query that blocks until the next write.
+fn watch(route: &mut Route, key: &str) -> Result<Request, String> {
+    route.cluster.must(route.server, put(key, 1))?;
+    let read = get(key, ReadOptions::default());
     let index = index_of(route.cluster.must(route.server, read.clone())?);
     Ok(blocking(read, index, None))
 }
@@ -60,7 +60,7 @@ pub(super) fn schedule(rng: &mut Rng) -> CheckOutcome {
 /// as the connection closes.
 pub(super) fn idle_links(rng: &mut Rng) -> CheckOutcome {
     let mut route = Route::draw(rng)?;
-    let query = watch(&mut route)?;
+    let query = watch(&mut route, "k")?;
     let start = route.cluster.now;
     let id = route.send(query);
 
@@ -88,9 +88,10 @@ pub(super) fn idle_links(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn repairs(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "probes/repairs";
     let mut route = Route::draw(rng)?;
-    let query = watch(&mut route)?;
     let queries = rng.between(2, 5) as usize;
-    let ids: Vec<_> = (0..queries).map(|_| route.send(query.clone())).collect();
+    // Watches of one key would share a query.
+    let watches = (0..queries).map(|n| watch(&mut route, &format!("k{n}"))).collect::<Result<Vec<_>, _>>()?;
+    let ids: Vec<_> = watches.into_iter().map(|query| route.send(query)).collect();
 
     route.cluster.drops = Some(|body| matches!(body, Body::Forward(_) | Body::CancelForward { .. }));
     route.cluster.feed(route.host, Input::Hangup { id: ids[rng.below(queries as u64) as usize] });
