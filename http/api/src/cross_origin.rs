@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn https_proxy_is_recognized_only_by_the_browsers_own_header() {
-        let (host, origin) = (("host", "proxy.example"), ("origin", "https://proxy.example"));
+        let host = ("host", "proxy.example");
+        let origin = ("origin", "https://proxy.example");
         let site = |value| ("sec-fetch-site", value);
         assert_eq!(sent(&[host, site("none")]), Sender::User);
         assert_eq!(sent(&[host, origin, site("same-origin")]), Sender::User);

@@ -529,7 +529,8 @@ mod tests {
         let (count, gate) = (Arc::clone(&asked), Arc::clone(&may_answer));
         let call = Backend::without_extensions(move |_| {
             count.fetch_add(1, Ordering::SeqCst);
-            let (response, gate) = (response.clone(), Arc::clone(&gate));
+            let response = response.clone();
+            let gate = Arc::clone(&gate);
             async move {
                 let _permit = gate.acquire().await;
                 Ok(response)

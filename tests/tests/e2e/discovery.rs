@@ -112,7 +112,8 @@ fn only_retry_join_runs_commands() {
 
 #[test]
 fn first_join_carries_the_reconnect_timeout() {
-    let (server, directory) = (Agent::dev(), tempfile::tempdir().unwrap());
+    let server = Agent::dev();
+    let directory = tempfile::tempdir().unwrap();
     let mut options = cluster::client("c", directory.path());
     options.push(format!("-retry-join={}", server.gossip()));
     options.push(r#"-hcl=advertise_reconnect_timeout = "10s""#.to_owned());

@@ -49,7 +49,8 @@ pub(super) fn publish_addresses(running: &Running) -> Arc<OnceLock<ReadyFile>> {
     let written = Arc::new(OnceLock::new());
     let Some(path) = address_file() else { return written };
 
-    let (slot, content) = (Arc::clone(&written), content(running));
+    let slot = Arc::clone(&written);
+    let content = content(running);
     tokio::spawn(unblock(move || {
         match ReadyFile::prepare(path.clone()).and_then(|file| file.write(content).map(|()| file)) {
             Ok(file) => drop(slot.set(file)),
