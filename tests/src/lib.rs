@@ -20,5 +20,5 @@ use lictor_test_signals as _;
 
 pub use agent::Agent;
 pub use http::{Answer, Http};
-pub use lictor_test_require::{find_program, require, require_program, sweep};
+pub use lictor_test_require::{find_program, require, require_full_size, require_program, sweep};
 pub use wait::until;

@@ -1,5 +1,5 @@
 //! Adapts tests to the machine. [`require`] skips a test visibly if the machine lacks a program, a privilege or a file
-//! that the test needs. [`sweep`] shortens the repetitions that would be slow in an unoptimized build.
+//! that the test needs. [`sweep`] shortens the tests that would be slow in an unoptimized build.
 //!
 //! Every prerequisite has a one-word name. For a program, this is the name of the executable. A script that installs
 //! prerequisites should list their names in the environment variable `LICTOR_TEST_PROVIDED`, separated by spaces. If a
@@ -54,6 +54,16 @@ pub fn require<T>(name: &str, attempt: Result<T, impl Display>) -> Option<T> {
 #[track_caller]
 pub fn require_program(program: &str) -> bool {
     require(program, find_program(program)).is_some()
+}
+
+/// Returns whether the long forms of the tests are selected, which is the prerequisite `long-sweeps`. Only a test whose
+/// size is its point may require it, and `size` completes the sentence "the test …", as in `"fills a log of 64 MiB"`.
+/// Other expensive tests get a short form with [`sweep`].
+#[must_use]
+#[track_caller]
+pub fn require_full_size(size: &str) -> bool {
+    let refusal = format!("the test {size}, so it runs only with LICTOR_TEST_SWEEPS=long");
+    require("long-sweeps", sweep(Err(refusal), Ok(()))).is_some()
 }
 
 /// Looks `program` up on the `PATH`.

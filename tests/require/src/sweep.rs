@@ -1,7 +1,7 @@
-//! Chooses between the short and the long form of a sweep, which repeats a test's checks with many seeds or cases.
+//! Chooses between the short and the long form of an expensive test. `.ci/run` runs both.
 
 /// Returns `long` if the environment variable `LICTOR_TEST_SWEEPS` is `long`, and `short` if it is `short` or unset.
-/// `.ci/run` and `lictor-sim mutants` select the long sweeps.
+/// The value is a number of seeds or cases, the size of a test's world, or a timer.
 ///
 /// Both values must reach all of the test's assertions.
 ///
