@@ -44,7 +44,7 @@ pub(crate) static SUBJECTS: Table = &[
              is not met. With `?ttl`, the key is deleted after that time."),
         row("DELETE", "kv/<key>", kv::delete, "dc recurse cas purge", "`key:write`", "guide/keys.md",
             "Deletes the key. With `?recurse`, deletes all keys with the prefix `<key>`."),
-        row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "guide/keys.md",
+        row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "guide/clients.md#transactions",
             "Applies a list of [operations](#transaction-verbs) atomically."),
     ]),
     ("Sessions", &[
@@ -53,8 +53,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("PUT", "session/renew/<ID>", session::renew, "dc", "`session:write`†", "guide/locks.md#what-a-holder-should-do",
             "Restarts the session's TTL. Returns 404 if the session has ended."),
         row("PUT", "session/destroy/<ID>", session::destroy, "dc", "`session:write`†", "guide/locks.md#when-a-lock-is-lost",
-            "Destroys the session and releases its locks. If the session's `Behavior` is `delete`, the locked keys are \
-             deleted."),
+            "Destroys the session, and releases or [deletes](#session-fields) its locked keys."),
         row("GET", "session/info/<ID>", session::info, "reads", "`session:read`†", "guide/locks.md",
             "Returns the session as a one-element list, or an empty list if the session has ended."),
         row("GET", "session/node/<node>", session::of_node, "reads", "`session:read`†", "guide/locks.md",
@@ -197,17 +196,12 @@ pub(crate) static SUBJECTS: Table = &[
     ]),
     ("Remote execution", &[
         row("GET", "exec", server_tasks::list_jobs, "", "`exec:read`", "guide/exec.md",
-            "Lists the last 64 finished jobs that were started through this agent. A job is one run of a command on a \
-             set of nodes."),
+            "Lists the last 64 finished jobs that were started through this agent."),
         row("PUT", "exec", server_tasks::start_job, "dc stale", "`exec:write`, `key:write` for the prefix `_rexec`, and `event:write` for the event `_rexec`", "guide/exec.md",
-            "Starts a job that runs a command on many nodes. Each of these nodes must have \
-             `\"disable_remote_exec\": false` in its configuration. Body: \
-             `{\"Command\": \"uptime\", \"Node\": \"^web\"}`, where `Node` is a regular expression for the node \
-             names. The response is a stream with one JSON object for each progress event and each line of output."),
+            "Starts a [job](#job-fields) that runs a command on many nodes, and streams its [events](#job-events)."),
         row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/features.md",
             "Closes a job's output stream. The three `exec/output` endpoints are only for programs that coordinate a \
-             job themselves, as `lictor exec` does. Such a program opens a stream with `PUT`, reads the nodes' output \
-             with `POST`, and closes the stream with `DELETE`. `<session>` is the ID of the session that the program \
+             job themselves, as `lictor exec` does. `<session>` is the ID of the session that the program \
              created for the job."),
         row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/features.md",
             "Acknowledges the output received so far and waits for more. Body: `{\"Nodes\": [{\"Node\": \"web1\", \
@@ -290,7 +284,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "snapshot", server_tasks::save_snapshot, "dc stale consistent", "`acl:write`", "guide/recovery.md#backup-and-restore",
             "Returns a snapshot of the servers' state as an archive."),
         row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation force", "`acl:write`", "guide/recovery.md#backup-and-restore",
-            "Replaces the servers' state with the snapshot archive in the body. `?force` overrides the storage quota."),
+            "Replaces the servers' state with the snapshot archive in the body."),
     ]),
     ("Access control", &[
         row("PUT", "acl/bootstrap", records::bootstrap, "", "", "guide/acl.md#the-first-token",
@@ -310,7 +304,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("DELETE", "acl/token/<accessor>", records::delete_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Deletes a token."),
         row("GET", "acl/tokens", records::tokens, "dc stale consistent index wait policy role authmethod servicename", "`acl:read`", "guide/acl.md#tokens",
-            "Lists all tokens, without their secrets. `?servicename` selects those with that service identity."),
+            "Lists all tokens, without their secrets."),
         row("PUT", "acl/policy", records::set_policy, "", "`acl:write`", "guide/acl.md#policies-roles-and-identities",
             "Creates a [policy](#acl-fields)."),
         row("GET", "acl/policy/name/<name>", records::read_policy, "stale consistent index wait", "`acl:read`", "guide/acl.md#policies-roles-and-identities",
@@ -346,8 +340,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "acl/auth-methods", login::methods, "dc stale consistent index wait", "`acl:read`", "guide/login.md",
             "Lists the auth methods, without their `Config`."),
         row("PUT", "acl/auth-method", login::set_method, "dc", "`acl:write`", "guide/login.md",
-            "Creates or replaces an auth method. The body has `Name`, `Type` (`jwt`) and `Config`, and optionally \
-             `DisplayName`, `Description`, `MaxTokenTTL` and `TokenLocality`."),
+            "Creates or replaces an [auth method](#acl-fields)."),
         row("GET", "acl/auth-method/<name>", login::read_method, "dc stale consistent index wait", "`acl:read`", "guide/login.md",
             "Returns an auth method, or 404 if it does not exist."),
         row("PUT", "acl/auth-method/<name>", login::set_method, "dc", "`acl:write`", "guide/login.md",
@@ -357,8 +350,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "acl/binding-rules", login::rules, "dc stale consistent index wait authmethod", "`acl:read`", "guide/login.md",
             "Lists the binding rules, which turn a JWT's claims into permissions."),
         row("PUT", "acl/binding-rule", login::set_rule, "dc", "`acl:write`", "guide/login.md",
-            "Creates a binding rule. The body has `AuthMethod`, `BindType` and `BindName`, and optionally `Selector`, \
-             `BindVars` and `Description`."),
+            "Creates a [binding rule](#acl-fields)."),
         row("GET", "acl/binding-rule/<ID>", login::read_rule, "dc stale consistent index wait", "`acl:read`", "guide/login.md",
             "Returns a binding rule, or 404 if it does not exist."),
         row("PUT", "acl/binding-rule/<ID>", login::set_rule, "dc", "`acl:write`", "guide/login.md",

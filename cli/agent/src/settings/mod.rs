@@ -241,7 +241,7 @@ settings! {
         txn_max_req_len as "limits.txn_max_req_len": usize, default "4194304 (4 MiB)";
         /// [Quota](limits.md#stored-data) for the stored data in bytes. 0 disables the quota. The leader's setting
         /// applies, so set it on all servers.
-        storage_quota_bytes as "limits.storage_quota_bytes": usize, default "about a third of the memory", on reload;
+        storage_quota_bytes as "limits.storage_quota_bytes": usize, default "depends on the memory", on reload;
         /// Average number of requests per second that a client agent may send to the servers on behalf of the
         /// applications that call it.
         rpc_rate as "limits.rpc_rate": Decimal, default "no limit", on reload;
