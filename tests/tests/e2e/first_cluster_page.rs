@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use lictor_tests::{require_program, until};
 
-use super::start_page::Shell;
+use super::page::Shell;
 
 const PAGE: &str = include_str!("../../../docs/guide/first-cluster.md");
 
