@@ -12,6 +12,10 @@ use crate::error::CommandError;
 use crate::format::Format;
 use crate::table::table;
 
+/// Deleting keys moves their values into the history, where the table of prefixes no longer shows them.
+const HISTORY_HINT: &str = "The prefixes omit history, which keeps deleted values. `lictor kv history -list` shows its size by prefix,\n\
+                            and `lictor kv history -purge -recurse PREFIX` discards it.";
+
 /// Shows which tables and key prefixes hold the stored data
 #[derive(Debug, clap::Args)]
 #[command(
@@ -91,7 +95,12 @@ fn format_report(report: &Report) -> String {
     rows.extend((report.others.keys > 0).then(|| row("(others)", &report.others)));
     sections.push(table(&rows));
 
-    sections.iter().map(|section| section.trim_end()).collect::<Vec<_>>().join("\n\n")
+    let history_bytes = report.tables.as_ref().and_then(|tables| tables.get("history"));
+    if history_bytes.is_some_and(|bytes| *bytes > 0) {
+        sections.push(HISTORY_HINT.to_owned());
+    }
+
+    sections.iter().map(|section| section.trim_end()).collect::<Vec<_>>().join("\n\n") + "\n"
 }
 
 fn summary(report: &Report) -> String {
@@ -103,4 +112,32 @@ fn summary(report: &Report) -> String {
     let percent = bytes.saturating_mul(100) / quota.bytes.max(1);
     let remark = if quota.enforced { "" } else { ", which is not enforced yet" };
     format!("Stored: {}, {percent}% of the quota of {}{remark}", ByteSize(bytes), ByteSize(quota.bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn output_with_history(bytes: u64) -> String {
+        format_report(&Report {
+            bytes: Some(bytes),
+            quota: None,
+            tables: Some(BTreeMap::from([("history".to_owned(), bytes)])),
+            prefixes: Vec::new(),
+            others: Part { prefix: String::new(), keys: 0, bytes: 0 },
+        })
+    }
+
+    #[test]
+    fn output_ends_with_a_newline() {
+        let output = output_with_history(0);
+        assert!(output.ends_with("\n\nPrefix  Keys  Size\n"), "{output}");
+    }
+
+    #[test]
+    fn history_comes_with_a_hint_to_purge_it() {
+        let output = output_with_history(42 << 20);
+        assert!(output.contains("history  42.0 MiB"), "{output}");
+        assert!(output.ends_with("`lictor kv history -purge -recurse PREFIX` discards it.\n"), "{output}");
+    }
 }
