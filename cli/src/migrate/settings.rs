@@ -4,6 +4,7 @@ use lictor_agent::daemon::{check_cloud_entry, reason_ignored};
 use lictor_core::config::Limits;
 use lictor_core::discovery::{CloudEntry, is_cloud_entry};
 use lictor_core::registrations::validation::is_set;
+use lictor_core::{duration, raft};
 use serde_json::Value;
 
 use super::report::Report;
@@ -72,6 +73,23 @@ fn examine_cloud_entry(key: &str, text: &str, report: &mut Report) {
     }
 }
 
+/// Adds a note if a server's `raft_multiplier` gives Lictor a shorter election timeout than its default.
+fn examine_raft_timing(config: &Value, report: &mut Report) {
+    // Consul reports only its timeout, which is one second times the multiplier.
+    let timeout = config["ConsulRaftElectionTimeout"].as_str().and_then(duration::parse_positive).flatten();
+    let multiplier = timeout.and_then(|timeout| u32::try_from(timeout.as_secs()).ok());
+    if let Some(multiplier @ 1..5) = multiplier
+        && config["ServerMode"] == true
+    {
+        let millis = raft::Options::with_multiplier(multiplier).election_timeout.as_millis();
+        let why = format!(
+            "the election timeout will be {millis} ms instead of {multiplier} s, so shorter pauses will cause \
+             elections. Set 5 for Lictor's default of 1 s"
+        );
+        report.note("setting", "performance.raft_multiplier", why);
+    }
+}
+
 /// Examines the `DebugConfig` of `/v1/agent/self`.
 pub(super) fn examine(config: &Value, report: &mut Report) {
     if !config.is_object() {
@@ -106,6 +124,7 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
             examine_cloud_entry(key, entry, report);
         }
     }
+    examine_raft_timing(config, report);
     if config["EnableLocalScriptChecks"] == false && config["EnableRemoteScriptChecks"] == false {
         let why = "scripts over HTTP stay disabled on an imported data directory, unless the default policy is deny and \
                    the caller has agent:write. An agent with an empty directory accepts them from its own user and \
@@ -120,7 +139,24 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn low_raft_multiplier_of_a_server_gets_a_note() {
+        let output = |is_server: bool, timeout: &str| {
+            let mut report = Report::default();
+            examine(&json!({ "ServerMode": is_server, "ConsulRaftElectionTimeout": timeout }), &mut report);
+            assert_eq!(report.status(), 0);
+            report.pretty()
+        };
+        assert!(output(true, "1s").contains("raft_multiplier\": the election timeout will be 200 ms instead of 1 s"));
+        assert!(output(true, "4s").contains("800 ms instead of 4 s"));
+        for (is_server, timeout) in [(true, "5s"), (true, "52ms"), (true, ""), (false, "1s")] {
+            assert!(!output(is_server, timeout).contains("raft_multiplier"), "{is_server} {timeout}");
+        }
+    }
 
     #[test]
     fn listed_settings_are_ignored_by_the_agent() {
