@@ -74,13 +74,34 @@ impl Files {
 /// `format` is set, it applies to all files regardless of their names.
 pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, String> {
     let mut files = Files::default();
+    let mut skipped = Vec::new();
     for path in paths {
-        for file in list_files(path, format, &mut files.warnings)? {
+        for file in list_files(path, format, &mut skipped)? {
             let parsed = read_file(&file, format)?;
             files.add(&file.display().to_string(), parsed);
         }
     }
+
+    // Certificates often share the directory, and nobody expects them to be read as settings.
+    let in_use = tls_files(&files.config);
+    skipped.retain(|file| !fs::canonicalize(file).is_ok_and(|file| in_use.contains(&file)));
+    files.warnings.splice(0..0, skipped.iter().map(|file| skip_warning(file)));
     Ok(files)
+}
+
+/// Returns the canonical paths of the existing certificate and key files that the settings name.
+fn tls_files(config: &PartialConfig) -> Vec<PathBuf> {
+    let settings = [
+        [&config.ca_file, &config.cert_file, &config.key_file],
+        [&config.https_ca_file, &config.https_cert_file, &config.https_key_file],
+        [&config.rpc_ca_file, &config.rpc_cert_file, &config.rpc_key_file],
+    ];
+    settings.into_iter().flatten().flatten().filter_map(|path| fs::canonicalize(path).ok()).collect()
+}
+
+/// Returns the warning about a file that [`list_files`] has skipped.
+pub(super) fn skip_warning(file: &Path) -> String {
+    format!("{}: skipping this file, because its name does not end in .json or .hcl", file.display())
 }
 
 /// Parses the HCL fragments of `-hcl` options.
@@ -95,12 +116,12 @@ pub(crate) fn read_hcl_fragments(pieces: &[String]) -> Result<Files, String> {
 
 /// Returns `path` if it is a file, or the configuration files in `path` if it is a directory.
 ///
-/// Empty files in a directory are skipped silently, as in Consul. Files with other extensions are skipped with a
-/// warning. An inaccessible file is an error, because it may be a broken link to the file that holds the tokens.
+/// Empty files in a directory are skipped silently, as in Consul. Files with other extensions are added to
+/// `skipped`. An inaccessible file is an error, because it may be a broken link to the file that holds the tokens.
 pub(crate) fn list_files(
     path: &Path,
     format: Option<Format>,
-    warnings: &mut Vec<String>,
+    skipped: &mut Vec<PathBuf>,
 ) -> Result<Vec<PathBuf>, String> {
     let unreadable = |path: &Path, error| format!("Error reading '{}': {}", path.display(), reason(path, &error));
     let at_path = |error| unreadable(path, error);
@@ -123,12 +144,7 @@ pub(crate) fn list_files(
                 let what = if link.is_ok_and(|link| link.is_symlink()) { " (the path is a symbolic link)" } else { "" };
                 return Err(unreadable(&file, error) + what);
             }
-            _ => {
-                warnings.push(format!(
-                    "{}: skipping this file, because its name does not end in .json or .hcl",
-                    file.display()
-                ));
-            }
+            _ => skipped.push(file),
         }
     }
     Ok(files)
@@ -229,6 +245,20 @@ mod tests {
             ),
             "{warning}"
         );
+    }
+
+    #[test]
+    fn configured_certificates_are_skipped_without_a_warning() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        for name in ["ca.pem", "https.key", "unused.pem"] {
+            fs::write(path(name), "not read").unwrap();
+        }
+        let settings =
+            serde_json::json!({ "ca_file": path("ca.pem"), "tls": { "https": { "key_file": path("./https.key") } } });
+        fs::write(path("tls.json"), settings.to_string()).unwrap();
+        let files = read(&[directory.path().to_owned()], None).unwrap();
+        assert_eq!(files.warnings, [skip_warning(&path("unused.pem"))]);
     }
 
     #[test]

@@ -37,7 +37,10 @@ pub fn is_about_unknown_key(warning: &str) -> bool {
 pub fn read(paths: &[PathBuf]) -> Result<(Vec<ServiceInFile>, Vec<String>), String> {
     let (mut services, mut warnings) = (Vec::new(), Vec::new());
     for path in paths {
-        for file in files::list_files(path, None, &mut warnings)? {
+        let mut skipped = Vec::new();
+        let listed = files::list_files(path, None, &mut skipped)?;
+        warnings.extend(skipped.iter().map(|file| files::skip_warning(file)));
+        for file in listed {
             let (name, text) = (file.display().to_string(), files::read_text(&file)?);
             let remarks = files::parse(&name, &text, Format::of(&file).unwrap_or(Format::Json))?.remarks;
             let remarks = remarks.into_iter().filter(|remark| !is_about_unknown_key(remark));
