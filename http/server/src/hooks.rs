@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
 use lictor_core::api::Error;
-use lictor_core::id::PeerId;
+use lictor_core::id::{Index, PeerId};
 use lictor_core::identity::NotReady;
 use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value, json};
@@ -30,6 +30,7 @@ type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
 type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Readiness = dyn Fn() -> Result<(), NotReady> + Send + Sync;
+type CurrentIndex = dyn Fn() -> Option<Index> + Send + Sync;
 type Release = dyn Fn(PeerId) -> Option<String> + Send + Sync;
 type Switch = dyn Fn() -> bool + Send + Sync;
 type Commands = dyn Fn() -> CommandPolicy + Send + Sync;
@@ -47,6 +48,7 @@ pub struct Hooks {
     debug_config: Option<Arc<DebugConfig>>,
     statistics: Option<Arc<DebugConfig>>,
     readiness: Option<Arc<Readiness>>,
+    pub(crate) current_index: Option<Arc<CurrentIndex>>,
     release: Option<Arc<Release>>,
     host_name: Option<Arc<HostName>>,
     remote_exec: Option<Arc<Switch>>,
@@ -146,6 +148,13 @@ impl Hooks {
     #[must_use]
     pub fn on_readiness(self, readiness: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static) -> Self {
         Self { readiness: Some(Arc::new(readiness)), ..self }
+    }
+
+    /// Sets the callback that returns the client-visible index of this server's store, or `None` if the agent has no
+    /// current store. Without an index, the web UI polls the leader to date changes. The callback must not block.
+    #[must_use]
+    pub fn on_current_index(self, index: impl Fn() -> Option<Index> + Send + Sync + 'static) -> Self {
+        Self { current_index: Some(Arc::new(index)), ..self }
     }
 
     /// Sets a callback that overrides [`Options::remote_exec`](crate::Options::remote_exec) for each request.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use lictor_client::{Client, HttpTransport};
 use lictor_core::config::{Config, DefaultPolicy};
-use lictor_core::id::PeerId;
+use lictor_core::id::{Index, PeerId};
 use lictor_core::migration::keyring_file;
 use lictor_http::{Connector, Hooks, Listener};
 use lictor_runtime::descriptors::http_connections;
@@ -178,11 +178,13 @@ impl Running {
         );
         let shown = debug_config.clone();
         let probed = runtime.handle();
+        let sampled = runtime.handle();
         let agent = runtime.handle();
         let (named, names) = (runtime.handle(), plan.dns.options.names.clone());
         let mut hooks = metrics
             .with_hooks(hooks(process.map(|process| process.log.clone()), requests))
             .on_readiness(move || probed.view().readiness(probed.clock().now()))
+            .on_current_index(move || current_index(&sampled))
             .on_server_release(move |server| agent.view().release_of(server).map(str::to_owned))
             .on_host_name(move |host| dns::is_own_name(&named, &names, host))
             .on_debug_config(move || shown.keys());
@@ -366,6 +368,13 @@ fn listen_for_wan(plan: Option<&crate::plan::wan::Plan>) -> Result<Option<Gossip
             Ok(None)
         }
     }
+}
+
+/// Returns the client-visible index of the agent's store, if the agent is a server that has caught up.
+fn current_index(agent: &Handle) -> Option<Index> {
+    let view = agent.view();
+    let is_current = view.config().server && view.readiness(agent.clock().now()).is_ok();
+    is_current.then(|| view.store().visible_index())
 }
 
 fn listen_for_rpc(address: SocketAddr) -> Result<TcpListener, String> {

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use crate::backend::Backend;
+use crate::hooks::Hooks;
 
 /// The sampling interval.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -55,7 +56,7 @@ struct Samples {
     /// The `(index, time)` samples, sorted by index. A sample's time applies to all indexes after the previous sample,
     /// up to and including its own index.
     list: Vec<(Index, Moment)>,
-    /// The index that the leader last reported, and the time at which that response arrived.
+    /// The index that was sampled last, and the time of that sample.
     last_answer: Option<(Index, Instant)>,
 }
 
@@ -67,13 +68,13 @@ impl Default for Clock {
 
 impl Clock {
     /// Starts the sampling task, unless it is already running. The task ends after the clock is dropped.
-    pub(super) fn start(self: &Arc<Self>, call: &Backend) {
+    pub(super) fn start(self: &Arc<Self>, call: &Backend, hooks: &Hooks) {
         self.started.call_once(|| {
             let clock = Arc::downgrade(self);
-            let call = call.clone();
+            let mut source = IndexSource::new(call.clone(), hooks.clone());
             tokio::spawn(async move {
                 loop {
-                    let newest = newest_index(&call).await;
+                    let newest = source.newest().await;
                     match (clock.upgrade(), newest) {
                         (None, _) => return,
                         (Some(clock), Some(newest)) => clock.samples().handle_answer(newest, SystemTime::now()),
@@ -136,6 +137,34 @@ impl Samples {
     }
 }
 
+/// The source of the samples. A current server reads its own store, so that an unused UI causes no requests. Any other
+/// agent asks the leader.
+struct IndexSource {
+    call: Backend,
+    hooks: Hooks,
+    previous: Index,
+    has_read_store: bool,
+}
+
+impl IndexSource {
+    const fn new(call: Backend, hooks: Hooks) -> Self {
+        Self { call, hooks, previous: Index(0), has_read_store: false }
+    }
+
+    /// Returns the newest index, or `None` if it is unavailable.
+    async fn newest(&mut self) -> Option<Index> {
+        let stored = self.hooks.current_index.as_ref().and_then(|index| index());
+        self.has_read_store |= stored.is_some();
+        let index = match stored {
+            Some(index) => index,
+            None => newest_index(&self.call).await?,
+        };
+        // Either source can trail the other, which must not look like a new cluster.
+        self.previous = if self.has_read_store { index.max(self.previous) } else { index };
+        Some(self.previous)
+    }
+}
+
 /// Returns the index of the latest change to keys, the catalog or sessions. The index comes from the metadata of three
 /// reads. These reads deliberately match nothing, so they need no permission.
 async fn newest_index(call: &Backend) -> Option<Index> {
@@ -175,6 +204,16 @@ mod tests {
         assert_eq!(times, [before, before, then, then, Moment::At(at(103))]);
         samples.handle_answer(Index(2), at(104));
         assert_eq!(samples.time_of(Index(1), at(105)), Moment::Before(at(104)), "the cluster is another one");
+    }
+
+    #[tokio::test]
+    async fn current_server_samples_its_store_without_requests() {
+        let stored = Mutex::new([Index(7), Index(5), Index(9)].into_iter());
+        let hooks = Hooks::default().on_current_index(move || stored.lock().unwrap().next());
+        let mut source = IndexSource::new(Backend::new(|call, _| panic!("unexpected call: {call:?}")), hooks);
+        for expected in [7, 7, 9] {
+            assert_eq!(source.newest().await, Some(Index(expected)));
+        }
     }
 
     #[test]

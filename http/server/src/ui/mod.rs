@@ -143,7 +143,7 @@ impl Ui {
         // A client agent delays starting the clock until the first request, because thousands of agents may have a UI
         // that is never opened.
         if own.is_server {
-            clock.start(call);
+            clock.start(call, hooks);
         }
         // One byte of a value can take six bytes in a form, because browsers send a line break as `%0D%0A`.
         let form_bytes = options.value_bytes.saturating_mul(6).saturating_add(FORM_FIELDS);
@@ -177,7 +177,7 @@ impl Ui {
         if visit.token.is_some_and(|token| token.len() > TOKEN_BYTES) {
             return Refusal::bad_request("the token is too long").into_response();
         }
-        self.clock.start(&self.call);
+        self.clock.start(&self.call, &self.hooks);
         let params = Params::parse(visit.query);
         let place = Place::parse(visit.path, &params).map(|place| place.with_escaped_name(visit.raw_path));
         let place = place.unwrap_or_else(|| Place::new(&self.datacenter, Page::Unknown));
