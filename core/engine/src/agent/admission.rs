@@ -155,7 +155,7 @@ impl Agent {
         }
         let promised = self.membership.promised_log();
         let is_founder = match &log {
-            Some(log) => promised == Some(log.id),
+            Some(log) => self.membership.is_founder_of(log.id),
             None => promised.is_some() || candidate.is_some_and(|last| last.index <= Index(1)),
         };
         let is_refused = candidate.is_some() || self.cx.header.cluster.conflicts_with(cluster);

@@ -14,6 +14,9 @@ use crate::support::{ClusterExt as _, DONE, SECOND, put, three_servers};
 /// The file that holds a server's pledge. A pledge is a promise to be an initial member of a cluster.
 const PLEDGE: &str = "agent/founding";
 
+/// The file that lists the pledges that no longer bind a server.
+const PAST_PLEDGES: &str = "agent/promised";
+
 /// Returns the number of times that a cluster was bootstrapped.
 fn bootstraps(cluster: &Cluster) -> usize {
     cluster.server_events().filter(|(_, event)| matches!(event, ServerEvent::Bootstrapped { .. })).count()
@@ -231,6 +234,35 @@ fn pledge_lasts_until_its_bootstrapper_is_forced_out() {
     assert!(cluster.run_until(SECOND * 20, |cluster| cluster.leader().is_some()), "{:?}", cluster.notices());
     cluster.run(SECOND * 2);
     assert_eq!((bootstraps(&cluster), cluster.members().0), (1, vec![2, 3, 4]));
+}
+
+/// Checks that a cluster survives the loss of its proposer although one founder has no log entry yet.
+#[test]
+fn founder_without_a_log_still_votes_after_the_bootstrapper_is_gone() {
+    let mut cluster = Cluster::new(1);
+    (1..=3).for_each(|n| cluster.start(expecting_server(n, 3)));
+    cluster.join(2, 1);
+    cluster.join(3, 1);
+    assert!(cluster.run_until(SECOND * 20, |cluster| bootstraps(cluster) == 1));
+    cluster.isolate(3);
+    let leader = cluster.run_until_leader();
+    assert_eq!(cluster.put_at(leader, "a", "1"), DONE);
+
+    cluster.power_off(2);
+    cluster.power_off(1);
+    cluster.heal();
+    cluster.run(SECOND * 60);
+    assert_eq!(cluster.ask(3, agent::Request::ForceLeave { node: "n1".into(), prune: false }), DONE);
+    cluster.wait_for("the pledge ends", SECOND * 60, |cluster| !cluster.has_file(3, PLEDGE));
+    cluster.run(SECOND);
+    cluster.restart(3);
+    assert!(cluster.agent(3).raft().is_blank() && cluster.has_file(3, PAST_PLEDGES));
+
+    cluster.power_on(2);
+    cluster.wait_for("the founders elect a leader", SECOND * 60, |cluster| cluster.leader() == Some(2));
+    assert_eq!(cluster.get("a"), Ok(Some("1".to_owned())));
+    cluster.wait_for("the log replaces the pledges", SECOND * 5, |cluster| !cluster.has_file(3, PAST_PLEDGES));
+    assert_eq!(bootstraps(&cluster), 1);
 }
 
 #[test]

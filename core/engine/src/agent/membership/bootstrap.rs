@@ -47,6 +47,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::past_promises::PastPromises;
 use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
@@ -77,6 +78,7 @@ pub(super) struct Bootstrapper {
     proposal: Option<Proposal>,
     /// This server's promise to another proposer.
     promise: Option<Promise>,
+    past_promises: PastPromises,
     /// The servers that belong or once belonged to a cluster, and whether each had a value or a snapshot when it declined.
     settled: BTreeMap<PeerId, bool>,
     /// Whether this server's disk shows that a cluster exists, although its log is blank.
@@ -211,12 +213,19 @@ impl Bootstrapper {
             // A corrupt promise is still binding, because having no cluster is better than having two.
             Err(_) => unreadable,
         });
-        Self { promise, ..Self::default() }
+        Self { promise, past_promises: PastPromises::recovered(files), ..Self::default() }
     }
 
     /// Returns the ID of the log that this server has promised to found. The number of a proposal is that ID.
     pub(super) fn promised_log(&self) -> Option<LogId> {
         self.promise.as_ref().map(|promise| LogId(promise.number))
+    }
+
+    /// Returns whether this blank server may enter a log as one of its founders. A past promise counts only while no
+    /// other bootstrap relies on this server.
+    pub(super) fn is_founder_of(&self, log: LogId) -> bool {
+        let is_free = self.promise.is_none() && self.proposal.is_none() && !self.has_founded;
+        self.promised_log() == Some(log) || is_free && !self.must_rejoin && self.past_promises.contains(log)
     }
 
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
@@ -225,6 +234,9 @@ impl Bootstrapper {
 
     /// Advances the bootstrap, unless this server already belongs to a cluster.
     pub(super) fn poll(&mut self, cx: &mut BootstrapContext<'_>, pool_has_changed: bool) {
+        if cx.raft.durable > Index(0) {
+            self.past_promises.clear(cx.agent);
+        }
         if self.has_founded || self.promise.is_none() && self.proposal.is_none() && !cx.may_bootstrap() {
             // A withdrawn proposal may have left a timer behind.
             self.next = None;
@@ -414,8 +426,8 @@ impl Bootstrapper {
                 }
             }
             BootstrapMessage::Withdrawn { number } => {
-                let is_withdrawn = |promise: &mut Promise| (promise.proposer, promise.number) == (from, number);
-                if self.promise.take_if(is_withdrawn).is_some() {
+                let is_withdrawn = |promise: &Promise| (promise.proposer, promise.number) == (from, number);
+                if self.promise.as_ref().is_some_and(is_withdrawn) {
                     self.release(cx);
                 }
             }
@@ -497,7 +509,6 @@ impl Bootstrapper {
             server.is_none_or(|server| server.id != *proposer || server.status == Status::Left)
         });
         if is_gone {
-            self.promise = None;
             self.release(cx);
         }
     }
@@ -505,6 +516,9 @@ impl Bootstrapper {
     /// Deletes this server's persisted promise to take part in a bootstrap. Then checks whether this server should
     /// propose a bootstrap itself.
     fn release(&mut self, cx: &mut BootstrapContext<'_>) {
+        if let Some(promise) = self.promise.take() {
+            self.past_promises.add(cx.agent, LogId(promise.number));
+        }
         cx.agent.delete_state(PROMISE_FILE);
         self.next = None;
         self.reconsider(cx);
@@ -561,6 +575,22 @@ mod tests {
             server.input(Input::Stream { from: proposer.gossip.address, bytes });
             server.hear(2, Body::Bootstrap(BootstrapMessage::Proposed { number: 7, configuration }));
             assert_eq!(server.agent.membership.promised_log().is_some(), promises, "{expect}, {must_rejoin}");
+        }
+    }
+
+    #[test]
+    fn past_promise_counts_only_for_its_log_and_on_a_free_server_with_all_its_data() {
+        let files = BTreeMap::from([("agent/promised".to_owned(), state_file::seal(&vec![7_u64]).into())]);
+        let free = || Bootstrapper::recovered(&files);
+        assert!(free().is_founder_of(LogId(7)) && !free().is_founder_of(LogId(8)));
+
+        let promise = Promise { proposer: PeerId::numbered(2), name: "n2".into(), number: 8, is_durable: true };
+        for server in [
+            Bootstrapper { promise: Some(promise), ..free() },
+            Bootstrapper { has_founded: true, ..free() },
+            Bootstrapper { must_rejoin: true, ..free() },
+        ] {
+            assert!(!server.is_founder_of(LogId(7)), "{server:?}");
         }
     }
 

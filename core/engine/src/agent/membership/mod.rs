@@ -13,6 +13,7 @@
 //! | `keyring.rs` | the keys that encrypt gossip |
 //! | `key_operations.rs` | keyring operations across all pools |
 //! | `bootstrap.rs` | how servers form a new cluster |
+//! | `past_promises.rs` | the bootstrap promises that have ended, but still identify a founder |
 //! | `router.rs` | server selection for client agents |
 //! | `wan.rs` | the WAN pool, and the routes to remote servers |
 //! | `affiliation.rs` | the cluster that this agent belongs to, and refusals of other clusters |
@@ -37,6 +38,7 @@ mod leave;
 mod leaving_members;
 mod networks;
 mod parsed_tags;
+mod past_promises;
 pub(super) mod persisted;
 mod rejoin;
 mod rivals;
@@ -677,6 +679,11 @@ impl Membership {
     /// Returns the log ID of the cluster that this server has promised to found.
     pub(super) fn promised_log(&self) -> Option<LogId> {
         self.bootstrapper.promised_log()
+    }
+
+    /// Returns whether this blank server may enter a log as one of its founders.
+    pub(super) fn is_founder_of(&self, log: LogId) -> bool {
+        self.bootstrapper.is_founder_of(log)
     }
 
     /// Handles the outcome of persisting a bootstrap promise.
