@@ -34,7 +34,7 @@ use warp::http::{HeaderMap, StatusCode};
 use crate::backend::Backend;
 use crate::budgets::Share;
 use crate::client::Client;
-use crate::memory::{Memory, WAIT, busy};
+use crate::memory::{Memory, WAIT, busy, lost_response};
 use crate::response::{self, HttpResponse};
 use crate::watchers::{WatcherResponses, convert_short, may_keep};
 
@@ -229,6 +229,7 @@ impl Coalescer {
     /// futures of other requests stay small.
     pub(crate) async fn answer(&self, mut question: Question, client: &Client, share: &Share<'_>) -> HttpResponse {
         let arrived = Instant::now();
+        let mut is_write = false;
         let call = if is_repeatable(&question.call) {
             if self.cache.has_entries.load(Ordering::Relaxed)
                 && let Some((list, headers)) = self.find_shared(&mut question)
@@ -245,6 +246,7 @@ impl Coalescer {
             // response.
             let call = std::mem::replace(&mut question.call, Call::new(status::Request::Leader));
             question.call.datacenter.clone_from(&call.datacenter);
+            is_write = true;
             call
         };
         let (mut reply, extensions) = self.call.call_with(call, Extensions::default()).await;
@@ -256,7 +258,9 @@ impl Coalescer {
                 // A shared response would lack the warning.
                 let is_shared = is_repeatable(&question.call) && !extensions.has_ignored_filter();
                 let list = if is_shared { self.list_of(question) } else { CacheEntry::new(question) };
-                Box::pin(self.answer_long(list, arrived, Some(reply), client, share)).await
+                let has_run = is_write && reply.is_ok();
+                let response = Box::pin(self.answer_long(list, arrived, Some(reply), client, share)).await;
+                if has_run && response.status() == StatusCode::SERVICE_UNAVAILABLE { lost_response() } else { response }
             }
         };
         headers.add_to(response.headers_mut());
@@ -636,6 +640,25 @@ mod tests {
         while agent.memory.free_for_answers() < all || agent.lists.cache.has_entries.load(Ordering::Relaxed) {
             sleep(CACHE_TTL).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn applied_write_is_not_reported_as_refused() {
+        let agent = agent();
+        let put = Request::from(lictor_core::api::kv::Request::Put {
+            key: Bytes::from_static(b"k"),
+            value: Bytes::new(),
+            flags: 0,
+            mode: lictor_core::api::kv::PutMode::Set,
+        });
+        let mut write = question(0);
+        write.call = Call::new(put);
+
+        let _all = agent.memory.reserve(usize::MAX, Instant::now() + WAIT).await.unwrap();
+        let response = agent.answer(write, &client()).await;
+        assert_eq!(response.status(), 500);
+        assert!(!response.headers().contains_key("retry-after"));
+        assert_eq!(agent.asked.load(Ordering::SeqCst), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -223,6 +223,13 @@ pub(crate) fn busy() -> HttpResponse {
     response
 }
 
+/// Returns the response for a write that has run, but whose result does not fit into the memory limits. [`busy`] would
+/// tell the client that a retry is safe.
+pub(crate) fn lost_response() -> HttpResponse {
+    let text = "the agent has no memory for the response; a write may or may not have taken place";
+    response::plain(StatusCode::INTERNAL_SERVER_ERROR, text)
+}
+
 /// The text of [`busy`].
 pub(crate) const BUSY: &str = "the agent has reached its memory limit for requests and responses: try again later";
 
