@@ -1,6 +1,6 @@
 //! `lictor tls ca create`: creates a certificate authority (CA).
 
-use rcgen::{BasicConstraints, GeneralSubtree, IsCa, KeyPair, KeyUsagePurpose, NameConstraints, SanType};
+use rcgen::{BasicConstraints, GeneralSubtree, IsCa, KeyUsagePurpose, NameConstraints, SanType};
 
 use super::{dns_name, files, parameters};
 use crate::error::CommandError;
@@ -66,7 +66,7 @@ fn make(args: &Args) -> Result<(String, String), String> {
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages =
         vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = lictor_runtime::tls::generate_key().map_err(failed)?;
     let certificate = parameters.self_signed(&key).map_err(failed)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lictor_runtime::tls::rustls::server::ParsedCertificate;
 use lictor_runtime::tls::{self, Signer};
-use rcgen::{ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
+use rcgen::{ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, SanType};
 
 use super::{dns_name, files, parameters};
 use crate::error::CommandError;
@@ -166,7 +166,7 @@ fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String,
         parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     parameters.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = lictor_runtime::tls::generate_key().map_err(failed)?;
     let certificate = parameters.signed_by(&key, issuer).map_err(failed)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }

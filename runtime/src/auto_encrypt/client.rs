@@ -10,8 +10,6 @@ use lictor_core::api::{Call, Response, agent};
 use lictor_core::auto_encrypt::{Answer, CertificateRequest, Schedule, servers};
 use lictor_core::duration;
 use lictor_core::rng::Rng;
-use rcgen::KeyPair;
-use rustls::crypto::ring;
 use rustls::sign::CertifiedKey;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -127,7 +125,7 @@ impl Client {
     /// Generates a new key, obtains a certificate for it and installs the certificate. Returns the certificate's
     /// lifetime.
     async fn request(&self, server: SocketAddr) -> Result<Duration, String> {
-        let key = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
+        let key = crate::tls::generate_key().map_err(|error| format!("cannot generate a key: {error}"))?;
         let answer = self.exchange(server, key.public_key_raw()).await.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
                 "the server closed the connection: check that it has auto_encrypt.allow_tls set, together with \
@@ -138,7 +136,7 @@ impl Client {
         })?;
         let (chain, lifetime) = Answer::decode(&answer)?;
         let chain = chain.into_iter().map(Into::into).collect();
-        let certificate = CertifiedKey::from_der(chain, key.into(), &ring::default_provider());
+        let certificate = CertifiedKey::from_der(chain, key.into(), &lictor_tls::provider());
         self.issued.replace(certificate.map_err(|error| format!("the issued certificate cannot be used: {error}"))?);
         self.tls.rejections().note_replaced();
         Ok(lifetime)

@@ -62,7 +62,7 @@ impl Authority {
     /// Fails if the key file is corrupt or a file cannot be written.
     pub fn open(data_dir: Option<&Path>, lifetime: Duration) -> Result<Self, Error> {
         let failed = |error: rcgen::Error| Error::Incomplete(format!("cannot create the auto_encrypt CA: {error}"));
-        let created = || KeyPair::generate().map(|key| Self { key, lifetime }).map_err(failed);
+        let created = || super::generate_key().map(|key| Self { key, lifetime }).map_err(failed);
         let Some(folder) = data_dir.map(|directory| directory.join(FOLDER)) else { return created() };
         let (key_file, ca_file) = (folder.join("ca-key.pem"), folder.join("ca.pem"));
         let authority = if key_file.exists() {

@@ -61,16 +61,17 @@ impl ClusterKeys {
     ///
     /// Fails if the system's random number generator is unavailable.
     pub(crate) fn new(encryption: Option<Encryption>) -> io::Result<Self> {
-        let generated = rcgen::generate_simple_self_signed(Vec::new()).map_err(io::Error::other)?;
-        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
+        let key = super::generate_key().map_err(io::Error::other)?;
+        let certificate = rcgen::CertificateParams::default().self_signed(&key).map_err(io::Error::other)?;
+        let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(io::Error::other)?.with_no_client_auth();
         let mut inbound =
-            builder.with_single_cert(vec![generated.cert.der().clone()], key.into()).map_err(io::Error::other)?;
+            builder.with_single_cert(vec![certificate.der().clone()], key.into()).map_err(io::Error::other)?;
         // Session resumption is disabled, since every connection needs a new proof anyway.
         inbound.send_tls13_tickets = 0;
         let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
-        let verifier = Arc::new(AcceptAny::new(rustls::crypto::ring::default_provider()));
+        let verifier = Arc::new(AcceptAny::new(Arc::unwrap_or_clone(provider())));
         let mut outbound = builder
             .map_err(io::Error::other)?
             .dangerous()

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use lictor_core::status::Validity;
 use lictor_tls::{Credentials, provider, system_roots, verifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::ring;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
@@ -113,7 +112,7 @@ impl Material {
             self.roots.as_deref().unwrap_or(&no_roots),
             intermediates,
             UnixTime::now(),
-            ring::default_provider().signature_verification_algorithms.all,
+            provider().signature_verification_algorithms.all,
         );
         match verified {
             Err(rustls::Error::InvalidCertificate(

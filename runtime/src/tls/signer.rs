@@ -8,7 +8,6 @@ use rcgen::{
     SigningKey,
 };
 use rustls::SignatureScheme;
-use rustls::crypto::ring;
 use rustls::pki_types::PrivateKeyDer;
 
 /// The signature algorithms that a CA key may use.
@@ -36,7 +35,7 @@ impl Signer {
     ///
     /// Fails if the key is corrupt or uses an unsupported algorithm.
     pub fn new(key: PrivateKeyDer<'static>) -> Result<Self, String> {
-        let key = ring::default_provider().key_provider.load_private_key(key);
+        let key = lictor_tls::provider().key_provider.load_private_key(key);
         Self::of(key.map_err(|error| format!("the private key cannot be used for signing: {error}"))?)
     }
 

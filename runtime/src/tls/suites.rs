@@ -36,7 +36,7 @@ impl CipherSuites {
     /// Returns a crypto provider that is restricted to these suites. As in Consul, a list of only TLS 1.2 suites does
     /// not restrict TLS 1.3.
     pub(super) fn provider(&self) -> CryptoProvider {
-        let mut provider = ring::default_provider();
+        let mut provider = CryptoProvider::clone(&lictor_tls::provider());
         let is_listed = |suite: &SupportedCipherSuite| self.0.contains(&suite.suite());
         let restricts_tls13 = provider.cipher_suites.iter().any(|suite| suite.tls13().is_some() && is_listed(suite));
         let is_kept = |suite: &SupportedCipherSuite| is_listed(suite) || suite.tls13().is_some() && !restricts_tls13;

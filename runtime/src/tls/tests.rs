@@ -26,7 +26,7 @@ impl Authority {
         // Each CA gets a unique name, because verification looks up issuers by name.
         params.distinguished_name.push(DnType::CommonName, format!("authority {}", crate::random_seed()));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let issuer = CertifiedIssuer::self_signed(params, super::generate_key().unwrap()).unwrap();
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("ca.pem"), issuer.pem()).unwrap();
         Self { directory, issuer }
@@ -51,7 +51,7 @@ impl Authority {
 
     /// Issues a certificate after applying `change` to the default parameters.
     fn sign_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Files {
-        let key = KeyPair::generate().unwrap();
+        let key = super::generate_key().unwrap();
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         change(&mut params);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
@@ -222,7 +222,7 @@ async fn trusted_self_signed_certificate_is_accepted_from_a_peer() {
     for (number, is_ca) in
         [IsCa::NoCa, IsCa::ExplicitNoCa, IsCa::Ca(BasicConstraints::Unconstrained)].into_iter().enumerate()
     {
-        let key = KeyPair::generate().unwrap();
+        let key = super::generate_key().unwrap();
         let mut params = CertificateParams::new([SERVER.to_owned()]).unwrap();
         params.is_ca = is_ca;
         let own = directory.path().join(format!("{number}.pem"));
@@ -288,7 +288,7 @@ async fn ca_and_version_1_certificates_are_rejected_with_their_subject() {
 fn certified_by(issuer: &Files, age: std::time::Duration) -> PeerTls {
     let mut names = lictor_core::auto_encrypt::Names::default();
     names.dns.push(SERVER.to_owned());
-    let (key, own) = (KeyPair::generate().unwrap(), Material::load(issuer).unwrap().identity.unwrap());
+    let (key, own) = (super::generate_key().unwrap(), Material::load(issuer).unwrap().identity.unwrap());
     let authority = super::Authority::open(None, std::time::Duration::from_secs(3600)).unwrap();
     let then = crate::clock::time_of_day().unwrap() - age;
     let (chain, _) = authority.issue(&own, ("c", key.public_key_raw()), &names, then).unwrap();

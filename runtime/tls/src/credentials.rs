@@ -48,7 +48,7 @@ impl Credentials {
             (Some(certificate), Some(key)) => {
                 let chain = pem::certificates(certificate)?;
                 let own = chain.first().cloned();
-                let made = CertifiedKey::from_der(chain, pem::private_key(key)?, &ring::default_provider());
+                let made = CertifiedKey::from_der(chain, pem::private_key(key)?, &provider());
                 Some(Arc::new(made.map_err(|error| match error {
                     rustls::Error::InconsistentKeys(_) => pem::content(
                         key,
@@ -90,6 +90,7 @@ impl Credentials {
 
 /// Returns the implementation of the cryptography.
 #[must_use]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it builds with only a C compiler")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

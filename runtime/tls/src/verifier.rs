@@ -33,7 +33,7 @@ pub fn trusting(
 pub fn unverified(builder: ConfigBuilder<ClientConfig, WantsVerifier>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     builder
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAny::new(rustls::crypto::ring::default_provider())))
+        .with_custom_certificate_verifier(Arc::new(AcceptAny::new(Arc::unwrap_or_clone(crate::provider()))))
 }
 
 /// A verifier that accepts any certificate, even an unparsable one. The verifier does not check the handshake signature

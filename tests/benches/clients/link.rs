@@ -70,6 +70,7 @@ impl Network {
     pub(crate) fn new(servers: Vec<Server>) -> Self {
         let drawn = rcgen::generate_simple_self_signed(Vec::new()).expect("a certificate");
         let key = PrivatePkcs8KeyDer::from(drawn.signing_key.serialize_der());
+        #[expect(deprecated, reason = "the agents use the same provider")]
         let builder = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().expect("versions of TLS").with_no_client_auth();
         let mut inbound = builder.with_single_cert(vec![drawn.cert.der().clone()], key.into()).expect("a valid key");

@@ -335,10 +335,10 @@ fn redirect_to_another_server_drops_credentials_and_host() {
 async fn self_signed(name: &str, is_ca: rcgen::IsCa) -> (Server, CertificateDer<'static>) {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = is_ca;
-    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let signing_key = crate::tls::generate_key().unwrap();
     let cert = params.self_signed(&signing_key).unwrap();
     let key = PrivateKeyDer::Pkcs8(signing_key.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = lictor_tls::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config = config.with_no_client_auth().with_single_cert(vec![cert.der().clone()], key).unwrap();
     let answer = |line: &str| match line {
