@@ -26,6 +26,8 @@ from . import report
 from .programs import Program, Site, need, until
 
 WRITERS = 8
+# Gives Consul an election timeout of 1 s, which is the default of Lictor and etcd. Consul recommends it for production.
+CONSUL_TIMING = {"performance": {"raft_multiplier": 1}}
 CLONE_NEWNET = 0x40000000
 # Connections from all agents have the same source address, so the firewall recognizes servers by their group.
 SERVER_GROUP = 61000
@@ -73,7 +75,7 @@ def writes_during_kill(leader: Program, write: Callable[[], object]) -> tuple[in
 
 def kill_agents(site: Site, binary: str) -> Callable[[], tuple[int, float]]:
     """Starts a cluster, and returns a function that kills and restarts its leader."""
-    servers = site.servers(binary, 3)
+    servers = site.servers(binary, 3, config=CONSUL_TIMING if binary == "consul" else None)
     agent, numbers = client_agent(site, binary, servers[0]), itertools.count()
 
     def has_three_voters() -> bool:
