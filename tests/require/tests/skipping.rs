@@ -4,28 +4,49 @@
 use std::env;
 use std::process::Command;
 
-use lictor_test_require::{require, require_program};
+use lictor_test_require::{require, require_full_size, require_program};
 
 const NESTED: &str = "LICTOR_TEST_REQUIRE_NESTED";
-const TEST: &str = "missing_program_skips_visibly_or_fails_if_provided";
+
+/// Runs `test` in a child process with the given `LICTOR_TEST_SWEEPS` and `LICTOR_TEST_PROVIDED`. Returns whether the
+/// test passed, and its output.
+fn run(test: &str, sweeps: &str, provided: &str) -> (bool, String) {
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--exact", test]).env(NESTED, "1");
+    let output = command.env("LICTOR_TEST_SWEEPS", sweeps).env("LICTOR_TEST_PROVIDED", provided).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
 
 #[test]
 fn missing_program_skips_visibly_or_fails_if_provided() {
+    const TEST: &str = "missing_program_skips_visibly_or_fails_if_provided";
     if env::var_os(NESTED).is_some() {
         assert!(!require_program("no-such-program"));
         return;
     }
-    let run = |provided: &str| {
-        let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", TEST]).env(NESTED, "1").env("LICTOR_TEST_PROVIDED", provided);
-        let output = command.output().unwrap();
-        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-    };
-    let (passed, output) = run("dig no-such");
+    let (passed, output) = run(TEST, "short", "dig no-such");
     let line = format!("SKIPPED {TEST}: needs no-such-program: the program is not on the PATH\n");
     assert!(passed && output.contains(&line), "{output}");
-    let (passed, output) = run("dig no-such-program");
+    let (passed, output) = run(TEST, "short", "dig no-such-program");
     assert!(!passed && output.contains("no-such-program is listed in LICTOR_TEST_PROVIDED"), "{output}");
+}
+
+#[test]
+fn large_test_runs_only_in_the_long_mode_and_cannot_skip_in_ci() {
+    const TEST: &str = "large_test_runs_only_in_the_long_mode_and_cannot_skip_in_ci";
+    if env::var_os(NESTED).is_some() {
+        assert_eq!(require_full_size("fills a disk"), env::var("LICTOR_TEST_SWEEPS").unwrap() == "long");
+        return;
+    }
+    let (passed, output) = run(TEST, "long", "long-sweeps");
+    assert!(passed && !output.contains("SKIPPED"), "{output}");
+    let (passed, output) = run(TEST, "short", "");
+    assert!(
+        passed && output.contains(&format!("SKIPPED {TEST}: needs long-sweeps: the test fills a disk")),
+        "{output}"
+    );
+    let (passed, output) = run(TEST, "short", "long-sweeps");
+    assert!(!passed && output.contains("long-sweeps is listed in LICTOR_TEST_PROVIDED"), "{output}");
 }
 
 #[test]
