@@ -363,16 +363,19 @@ fn words(code: &str) -> impl Iterator<Item = &str> {
 fn agent_methods_have_no_call_cycle_across_files() {
     let mut files = code_below("agent");
     files.retain(|_, code| code.contains("impl Agent {"));
-    let calls = |caller: &str, callee: &str| {
-        let mut methods = callee.split("fn ").skip(1).filter_map(|rest| words(rest).next());
-        methods.any(|name| ["self.", "agent.", "Self::"].iter().any(|on| caller.contains(&format!("{on}{name}("))))
-    };
+    let (mut defined, mut called) = (BTreeMap::new(), BTreeMap::new());
+    for (file, code) in &files {
+        let methods = code.split("fn ").skip(1).filter_map(|rest| words(rest).next());
+        defined.insert(file, methods.collect::<BTreeSet<_>>());
+        let uses = ["self.", "agent.", "Self::"].into_iter().flat_map(|receiver| code.split(receiver).skip(1));
+        called.insert(file, uses.filter_map(|rest| Some(rest.split_once('(')?.0)).collect::<BTreeSet<_>>());
+    }
     // Repeatedly remove the files that call no other remaining file. Files in a cycle are never removed.
     let mut layers = 0;
-    while !files.is_empty() {
-        let before = files.clone();
-        files.retain(|file, code| before.iter().any(|(other, callee)| other != file && calls(code, callee)));
-        assert!(files.len() < before.len(), "some of these files call each other in a loop: {:?}", files.keys());
+    while !called.is_empty() {
+        let before: Vec<_> = called.keys().copied().collect();
+        called.retain(|file, names| before.iter().any(|other| other != file && !names.is_disjoint(&defined[other])));
+        assert!(called.len() < before.len(), "some of these files call each other in a loop: {before:?}");
         layers += 1;
     }
     assert!(layers > 3, "the check sees no calls");
@@ -407,6 +410,10 @@ fn published_crates_include_only_their_own_files() {
             continue;
         }
         let text = fs::read_to_string(&file).expect("a source file");
+        // Tokenizing is slow in a debug build.
+        if !["include!", "include_", "#[path"].iter().any(|start| text.contains(start)) {
+            continue;
+        }
         let tokens: Vec<&str> = tokens::tokenize(&text).iter().map(|token| token.text).collect();
         for at in 0..tokens.len() {
             let (["include" | "include_str" | "include_bytes", "!", "(", rest @ ..]

@@ -135,8 +135,10 @@ fn invalid_and_process_wide_settings_are_rejected() {
 #[test]
 fn failed_join_is_an_error_and_releases_the_data_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let other_datacenter = Agent::builder().hcl(r#"datacenter = "other""#).start().unwrap();
-    let builder = Agent::builder().data_dir(directory.path());
+    let other_datacenter = Agent::builder().hcl(r#"datacenter = "other" bind_addr = "127.0.0.2""#).start().unwrap();
+    // An agent of another datacenter lets the join time out. In the short form, the allowlist fails the join at once.
+    let allowed = lictor_test_require::sweep("127.0.0.1/32", "127.0.0.0/8");
+    let builder = Agent::builder().hcl(format!(r#"serf_lan_allowed_cidrs = ["{allowed}"]"#)).data_dir(directory.path());
     let joined = builder.clone().join(&other_datacenter).start();
     assert!(matches!(joined, Err(Error::Start(_))), "{joined:?}");
     drop(builder.start().unwrap());

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use lictor_runtime::child::GRACE;
+use lictor_test_require::sweep;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -109,9 +110,18 @@ impl Case {
 
 #[test]
 fn every_command_gets_its_grace_period() {
-    for case in Case::ALL {
+    let mut runs = Vec::new();
+    for (number, case) in Case::ALL.into_iter().enumerate() {
+        // In the short form, the cases take turns with the launches.
+        for launch in LAUNCHES.into_iter().cycle().skip(number).take(sweep(1, LAUNCHES.len())) {
+            runs.push((case, launch));
+        }
+    }
+
+    // Each batch waits for a whole grace period.
+    for batch in runs.chunks(sweep(runs.len(), LAUNCHES.len())) {
         thread::scope(|scope| {
-            for launch in LAUNCHES {
+            for &(case, launch) in batch {
                 for (name, script) in [("cleans up", CLEANS_UP), ("ignores SIGTERM", IGNORES)] {
                     let thread = thread::Builder::new().name(format!("{case:?}, {launch:?}, {name}"));
                     thread.spawn_scoped(scope, move || case.run(launch, script)).unwrap();

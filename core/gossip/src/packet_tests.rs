@@ -214,12 +214,13 @@ fn invalid_bodies_are_rejected_despite_a_correct_checksum() {
 fn random_bodies_never_panic() {
     let mut rng = Rng::seeded(4);
     let mut understood = 0;
-    for _ in 0..200_000 {
+    let packets = lictor_test_require::sweep(20_000, 200_000);
+    for _ in 0..packets {
         let body: Vec<u8> =
             (0..rng.below(60)).map(|_| if rng.one_in(2) { rng.below(16) } else { rng.below(256) } as u8).collect();
         understood += usize::from(open(POOL, &sealed(&body)).is_ok());
     }
-    assert!(understood > 1000, "too few random packets are valid: {understood}");
+    assert!(understood > packets / 200, "too few random packets are valid: {understood}");
 }
 
 #[test]

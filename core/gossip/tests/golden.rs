@@ -17,6 +17,7 @@ use lictor_base::rng::Rng;
 use lictor_base::time::{Duration, Instant};
 use lictor_gossip::message::Message;
 use lictor_gossip::{Event, Gossip, Identity, JoinError, Name, Options, Profile, Status, Tags, UserEvent, packet};
+use lictor_test_require::sweep;
 use pool::{Pool, address};
 use uuid::Uuid;
 
@@ -118,7 +119,7 @@ fn is_alarm(event: &Event) -> bool {
 
 #[test]
 fn healthy_pool_raises_no_alarm() {
-    for (seed, count) in [(1, 3), (2, 10), (3, 50)] {
+    for (seed, count) in [(1, 3), (2, 10), (3, sweep(16, 50))] {
         let mut pool = Pool::joined(seed, count);
         pool.clear_events();
         pool.run(seconds(120));
@@ -164,7 +165,7 @@ fn same_seed_gives_the_same_trace() {
 
 #[test]
 fn dead_member_is_detected_within_serfs_bounds() {
-    for (seed, count) in [(1, 3), (2, 8), (3, 30), (4, 100)] {
+    for (seed, count) in [(1, 3), (2, 8), (3, sweep(12, 30)), (4, sweep(30, 100))] {
         let mut pool = Pool::joined(seed, count);
         pool.clear_events();
         pool.kill("n2");
@@ -189,7 +190,7 @@ fn dead_member_is_detected_within_serfs_bounds() {
 fn datagram_loss_causes_no_failures() {
     let mut pool = Pool::joined(7, 20);
     pool.loss_percent = 20;
-    pool.run(seconds(300));
+    pool.run(seconds(sweep(60, 300)));
     assert_eq!(pool.count(|event| matches!(event, Event::Failed(_))), 0, "{}", pool.take_output());
 }
 
@@ -205,7 +206,7 @@ fn member_reached_by_streams_only_stays_alive() {
 
 #[test]
 fn partition_heals() {
-    for (seed, count, cut) in [(1, 5, 2), (2, 12, 6), (3, 30, 10)] {
+    for (seed, count, cut) in [(1, 5, 2), (2, 12, 6), sweep((3, 9, 3), (3, 30, 10))] {
         let mut pool = Pool::joined(seed, count);
         let names: Vec<String> = (1..=cut).map(|n| format!("n{n}")).collect();
         pool.partition(&names);
@@ -227,7 +228,7 @@ fn partition_heals() {
 
 #[test]
 fn events_reach_all_members_exactly_once() {
-    for (seed, count, loss) in [(1, 3, 0), (2, 20, 10), (3, 60, 5)] {
+    for (seed, count, loss) in [(1, 3, 0), (2, sweep(8, 20), 10), (3, sweep(16, 60), 5)] {
         let mut pool = Pool::joined(seed, count);
         pool.loss_percent = loss;
         for n in 0..40 {
@@ -255,10 +256,11 @@ fn events_reach_all_members_exactly_once() {
 
 #[test]
 fn event_spreads_within_a_second() {
-    let mut pool = Pool::joined(5, 100);
+    let count = sweep(30, 100);
+    let mut pool = Pool::joined(5, count);
     pool.clear_events();
-    pool.fire("n50", "deploy");
-    pool.run_until(seconds(1), |pool| pool.count(|event| matches!(event, Event::UserEvent(_))) == 100);
+    pool.fire(&format!("n{}", count / 2), "deploy");
+    pool.run_until(seconds(1), |pool| pool.count(|event| matches!(event, Event::UserEvent(_))) == count);
 }
 
 #[test]
@@ -276,7 +278,7 @@ fn stalled_member_causes_no_failures() {
 
 /// Counts how often a healthy member is declared dead. During the run, 4 of the 24 members repeatedly have their
 /// packets delayed by several seconds. This is the anomaly from the Lifeguard paper (section V-C).
-fn false_positives(options: &Options) -> usize {
+fn false_positives(options: &Options, rounds: usize) -> usize {
     let mut pool = Pool::new(17);
     pool.options = options.clone();
     for n in 1..=24 {
@@ -288,7 +290,7 @@ fn false_positives(options: &Options) -> usize {
     pool.run(seconds(30));
     pool.clear_events();
     let mut rng = Rng::seeded(18);
-    for _ in 0..20 {
+    for _ in 0..rounds {
         for n in 1..=4 {
             pool.block(&format!("n{n}"), rng.duration(seconds(8), seconds(16)));
         }
@@ -302,8 +304,9 @@ fn false_positives(options: &Options) -> usize {
 fn lifeguard_prevents_false_positives_of_plain_swim() {
     let lifeguard = Options::default();
     let plain = Options { awareness_max: 1, suspicion_max_mult: 1, buddy: false, ..lifeguard.clone() };
-    let (with, without) = (false_positives(&lifeguard), false_positives(&plain));
-    assert!(without >= 100, "too few faults to tell: {without}");
+    let rounds = sweep(4, 20);
+    let (with, without) = (false_positives(&lifeguard, rounds), false_positives(&plain, rounds));
+    assert!(without >= 5 * rounds, "too few faults to tell: {without}");
     assert!(with * 20 <= without, "{with} with Lifeguard, {without} without");
 }
 
@@ -427,11 +430,11 @@ fn real_packets() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn million_random_and_mutated_packets_never_panic() {
+fn random_and_mutated_packets_never_panic() {
     let sound = real_packets();
     assert!(sound.len() > 30, "too few packets to mutate: {}", sound.len());
     let (mut machine, mut rng, mut now) = (small_machine(), Rng::seeded(22), Instant::ZERO);
-    for round in 0..1_000_000 {
+    for round in 0..sweep(100_000, 1_000_000) {
         let mut bytes = sound[rng.below(sound.len() as u64) as usize].clone();
         for _ in 0..rng.below(4) {
             let at = rng.below(bytes.len() as u64) as usize;
@@ -477,7 +480,7 @@ fn million_random_and_mutated_packets_never_panic() {
 
 #[test]
 fn members_agree_after_loss_partition_death_and_return() {
-    for seed in 1000..1012_u64 {
+    for seed in 1000..sweep(1004_u64, 1012) {
         let count = 3 + (seed % 37) as usize;
         let mut pool = Pool::joined(seed, count);
         pool.loss_percent = seed % 25;

@@ -12,6 +12,7 @@ use lictor_core::io::{Input, Outgoing, Output};
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::time::{Duration, Instant};
+use lictor_test_require::sweep;
 use serde_json::json;
 
 use crate::form::Route;
@@ -143,8 +144,9 @@ impl Server {
     }
 }
 
-/// Returns the query strings that combine up to three of a route's parameters.
+/// Returns the query strings that combine up to three of a route's parameters, or two in the short form.
 fn queries(route: &Route, indexes: &[u64]) -> Vec<String> {
+    let max_parameters = sweep(2, 3);
     let mut queries = vec![String::new()];
     for name in route.params.split_whitespace() {
         let values: Vec<String> = match name {
@@ -157,7 +159,7 @@ fn queries(route: &Route, indexes: &[u64]) -> Vec<String> {
             "separator" => vec!["/".to_owned()],
             _ => vec!["1".to_owned()],
         };
-        let short = queries.iter().filter(|query| query.matches('&').count() < 3);
+        let short = queries.iter().filter(|query| query.matches('&').count() < max_parameters);
         let longer: Vec<_> =
             short.flat_map(|query| values.iter().map(move |value| format!("{query}{name}={value}&"))).collect();
         queries.extend(longer);
@@ -175,16 +177,27 @@ fn bodies(route: &Route, name: &str) -> Vec<String> {
     }
 }
 
+/// Starts two servers that differ only in hidden objects. Also returns the indexes from [`Server::populate`].
+fn populated_servers() -> ([Server; 2], Vec<u64>) {
+    let mut servers = [Server::start(), Server::start()];
+    let indexes = servers[0].populate("hidden-a", "app/hidden/a");
+    assert_eq!(servers[1].populate("hidden-b", "hidden/b"), indexes);
+    (servers, indexes)
+}
+
 #[test]
 fn no_response_depends_on_a_hidden_object() {
     let mut differences = Vec::new();
+    let mut reusable = None;
     for route in routes::all() {
-        let mut servers = [Server::start(), Server::start()];
-        let indexes = servers[0].populate("hidden-a", "app/hidden/a");
-        assert_eq!(servers[1].populate("hidden-b", "hidden/b"), indexes);
+        let (mut servers, indexes) = reusable.take().unwrap_or_else(populated_servers);
         let queries = queries(route, &indexes);
+        // Without a placeholder or a body, further names only repeat the same requests.
+        let uses_name = !route.name.is_empty() || bodies(route, "") != [""];
+        let names = if uses_name { &NAMES[..] } else { sweep(&NAMES[..1], &NAMES[..]) };
         let mut requests = Vec::new();
-        for (method, name) in route.methods.split(", ").flat_map(|method| NAMES.map(|name| (method, name))) {
+        for (method, name) in route.methods.split(", ").flat_map(|method| names.iter().map(move |name| (method, *name)))
+        {
             let path = [route.path, if route.name.is_empty() { "" } else { name }, route.name_suffix()].concat();
             for body in bodies(route, name) {
                 requests.extend(queries.iter().map(|query| (format!("{method} {path}?{query}"), body.clone())));
@@ -201,6 +214,13 @@ fn no_response_depends_on_a_hidden_object() {
             });
             (one != other).then(|| format!("{token}: {request} {body}\n    {one:?}\n    {other:?}"))
         }));
+
+        // Populating costs more than most routes do, so the short form reuses unchanged servers.
+        let has_written = servers.iter().any(|server| Some(&server.agent.store().visible_index().0) != indexes.last());
+        let may_change_agent = route.path.starts_with("agent/") && route.methods != "GET";
+        if !has_written && !may_change_agent {
+            reusable = sweep(Some((servers, indexes)), None);
+        }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }

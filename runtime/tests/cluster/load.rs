@@ -68,7 +68,12 @@ impl Load {
 
     /// Waits until more writes have been acknowledged. The target is 20 additional writes per writer on average.
     pub(crate) async fn wait_for_progress(&self) {
-        let enough = self.count() + 20 * self.tasks.len();
+        self.wait_for_writes(20).await;
+    }
+
+    /// Waits until the average writer has had `per_writer` more writes acknowledged.
+    pub(crate) async fn wait_for_writes(&self, per_writer: usize) {
+        let enough = self.count() + per_writer * self.tasks.len();
         eventually("writes go on", || async { (self.count() >= enough).then_some(()) }).await;
     }
 

@@ -8,6 +8,7 @@ use crate::load::Load;
 use lictor_core::api::operator::{Autopilot, Peer, Request};
 use lictor_core::config::Config;
 use lictor_core::raft;
+use lictor_test_require::sweep;
 
 /// The longest pause in writes that a membership change may cause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -20,10 +21,10 @@ fn as_in_production(config: &mut Config) {
 /// Applies the production raft timing and aggressive log compaction, so that a new server needs a snapshot.
 fn with_short_log(config: &mut Config) {
     as_in_production(config);
-    config.snapshots.entries = 200;
-    config.snapshots.trailing_entries = 50;
+    config.snapshots.entries = sweep(40, 200);
+    config.snapshots.trailing_entries = sweep(10, 50);
     config.snapshots.kept_bytes = 0;
-    config.snapshots.piece_bytes = 4 << 10;
+    config.snapshots.piece_bytes = sweep(1 << 10, 4 << 10);
 }
 
 /// Shortens the stabilization time, so that new servers are quickly promoted to voters.
@@ -50,8 +51,9 @@ async fn remove(cluster: &mut Cluster, load: &Load, old: usize, via: usize) {
     operate(&handle, Request::RemovePeer(Peer::Address(cluster.address(old).to_string()))).await;
     let left = members(&handle).await;
     assert!(left.iter().all(|server| server.id != id(old)), "{left:?}");
-    // The removed server keeps running for a while and must not disrupt the others.
-    load.wait_for_progress().await;
+    // The removed server keeps running for a while and must not disrupt the others. This step is slow, because the
+    // writes to that server time out.
+    load.wait_for_writes(sweep(4, 20)).await;
     load.set_servers(cluster.up().into_iter().filter(|n| *n != old).map(|n| cluster.handle(n)).collect());
     load.wait_for_progress().await;
     cluster.stop(old).await;
@@ -62,7 +64,7 @@ async fn members_change_under_load(mut cluster: Cluster) {
     promote_soon(&cluster).await;
     let handles = |cluster: &Cluster| cluster.up().into_iter().map(|n| cluster.handle(n)).collect();
     let load = Load::start(6, handles(&cluster)).await;
-    while load.count() < 1000 {
+    while load.count() < sweep(200, 1000) {
         load.wait_for_progress().await;
     }
 

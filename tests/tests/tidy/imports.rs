@@ -75,12 +75,13 @@ impl Scanner<'_> {
 
     fn scan(&mut self, mut tokens: &[Token<'_>], file: &Path, directory: &Path, module: &[String]) {
         let (mut explicit_file, mut exported, mut in_use) = (None, false, false);
+        let texts: Vec<&str> = tokens.iter().map(|token| token.text).collect();
         while let Some(token) = tokens.first() {
-            let ahead: Vec<&str> = tokens.iter().take(7).map(|token| token.text).collect();
+            let ahead = &texts[texts.len() - tokens.len()..];
             let mut length = 1;
-            match ahead[..] {
-                ["#", "!", "[", "cfg", "(", "test", ")"] => return,
-                ["#", "[", "cfg", "(", "test", ")", "]"] | ["#", "[", "cfg", "(", "all", "(", "test"] => {
+            match *ahead {
+                ["#", "!", "[", "cfg", "(", "test", ")", ..] => return,
+                ["#", "[", "cfg", "(", "test", ")", "]", ..] | ["#", "[", "cfg", "(", "all", "(", "test", ..] => {
                     (length, explicit_file) = (item_length(tokens), None);
                 }
                 ["#", "[", "path", "=", name, ..] => explicit_file = Some(file.with_file_name(name.trim_matches('"'))),
@@ -113,7 +114,8 @@ impl Scanner<'_> {
                 }
                 ["use", ..] => in_use = true,
                 [";", ..] => in_use = false,
-                _ if token.is_word() => {
+                // Outside a `use`, a single word cannot lead through the crate root.
+                _ if (in_use || matches!(ahead, [_, "::", ..])) && token.is_word() => {
                     let mut leaves = Vec::new();
                     length = read_tree(tokens, Vec::new(), in_use, &mut leaves);
                     for Leaf { segments, name, line } in leaves {

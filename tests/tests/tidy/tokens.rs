@@ -29,7 +29,7 @@ pub(crate) fn tokenize(source: &str) -> Vec<Token<'_>> {
             tokens.push(Token { text, line });
         }
         line += text.matches('\n').count();
-        rest = after;
+        rest = after.trim_start_matches(' ');
     }
     tokens
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use lictor_core::config::ApiScripts;
 use lictor_runtime::tls::MinVersion;
+use lictor_test_require::sweep;
 use serde_json::json;
 
 use super::*;
@@ -86,10 +87,12 @@ fn reload_allows_only_what_the_old_or_the_new_configuration_allows() {
     let (reloadable, fixed): (Vec<_>, Vec<_>) = changes.iter().partition(|(_, is_reloaded, _)| *is_reloaded);
     assert!(reloadable.len() >= 20 && fixed.len() >= 25, "{} and {} samples", reloadable.len(), fixed.len());
 
-    for (key, _, change) in reloadable {
+    // The short form samples the pairs, but still uses every setting.
+    let stride: usize = sweep(7, 1);
+    for (number, (key, _, change)) in reloadable.into_iter().enumerate() {
         let changed = with(&[change]);
         assert!(base.reloaded(&changed, false) == changed && changed.reloaded(&base, false) == base, "{key} alone");
-        for (other, _, guard) in &fixed {
+        for (other, _, guard) in fixed.iter().skip(number % stride).step_by(stride) {
             let what = format!("{key} with {other}");
             for (one, two) in [(&base, &with(&[change, guard])), (&changed, &with(&[guard]))] {
                 check_reload(one, two, &what);

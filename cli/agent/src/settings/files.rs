@@ -318,9 +318,10 @@ mod tests {
             error(r#"{"servre": true, "nosuch_option": 1}"#),
             "Error decoding 'F': Config has invalid keys: nosuch_option, servre (did you mean server?)"
         );
-        let many: Vec<String> = (0..50_000).map(|number| format!("\"unknown_{number:05}\": 1")).collect();
+        let count = lictor_test_require::sweep(100, 50_000);
+        let many: Vec<String> = (0..count).map(|number| format!("\"unknown_{number:05}\": 1")).collect();
         let many = error(&format!("{{{}}}", many.join(", ")));
-        assert!(many.ends_with("unknown_00018, unknown_00019 and 49980 more"), "{many}");
+        assert!(many.ends_with(&format!("unknown_00018, unknown_00019 and {} more", count - 20)), "{many}");
         assert!(error("{\"node_name\": \"a\"").ends_with("unexpected EOF"));
         assert!(error("{,}").starts_with("Error decoding 'F': key must be a string at line 1"));
         assert_eq!(

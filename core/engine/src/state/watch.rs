@@ -387,6 +387,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+
         #[test]
         fn every_selected_change_wakes_a_stream(keys in vec(key(), 0..60), prefixes in vec(key(), 0..3), services in 1..20) {
             let keys: Vec<_> = keys.into_iter().filter(|key| !key.is_empty()).collect();

@@ -92,7 +92,7 @@ fn single_stream_adds_a_limited_number_of_fake_members() {
 
 #[test]
 fn large_pool_is_discovered_in_a_few_exchanges() {
-    let members = sweep(100, 300);
+    let members = sweep(50, 300);
     let mut pool = Pool::joined(11, members);
     pool.options.max_newcomers = 16;
     pool.start("late", address(400), false);

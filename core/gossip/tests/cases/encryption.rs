@@ -6,6 +6,7 @@ use lictor_base::id::Incarnation;
 use lictor_base::time::Duration;
 use lictor_gossip::message::Message;
 use lictor_gossip::{Event, Gossip, Key, KeyDecision, KeyOperation, KeyOutcome, KeyTerms, Name, Status};
+use lictor_test_require::sweep;
 
 use crate::pool::{Pool, address, key};
 use crate::seconds;
@@ -68,7 +69,7 @@ fn nodes_without_the_key_are_rejected_and_counted_by_reason() {
 
 #[test]
 fn key_rotation_causes_no_failures() {
-    for (seed, count, loss) in [(1, 3, 0), (2, 8, 15), (3, 40, 10)] {
+    for (seed, count, loss) in [(1, 3, 0), (2, 8, 15), (3, sweep(12, 40), 10)] {
         let mut pool = encrypted(seed, count);
         pool.clear_events();
         pool.loss_percent = loss;

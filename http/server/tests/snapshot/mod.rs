@@ -12,6 +12,7 @@ use lictor_core::id::{Index, Term};
 use lictor_core::raft::{Configuration, Position, SnapshotMeta};
 use lictor_core::store::Store;
 use lictor_http::{Options, archive};
+use lictor_test_require::sweep;
 use uuid::Uuid;
 
 use crate::client::{self, Server};
@@ -174,14 +175,14 @@ impl Drop for Taken {
     }
 }
 
-/// Creates a 64 MiB snapshot image. The returned counters track how many chunks it has produced and how many of its
-/// iterators were dropped.
-fn counted() -> (Arc<Counts>, Image) {
+/// Creates a snapshot image of `chunks` MiB. The returned counters track how many chunks it has produced and how many
+/// of its iterators were dropped.
+fn counted(chunks: u64) -> (Arc<Counts>, Image) {
     let counts = Arc::new(Counts::default());
     let (counting, piece) = (counts.clone(), noise());
     let image = Image::new(Index(5), Term(2), move || {
         let (taken, piece) = (Taken(counting.clone()), piece.clone());
-        Box::new((0..64).map(move |_| {
+        Box::new((0..chunks).map(move |_| {
             taken.0.made.fetch_add(1, Ordering::SeqCst);
             piece.clone()
         }))
@@ -191,7 +192,7 @@ fn counted() -> (Arc<Counts>, Image) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_client_is_disconnected_with_bounded_buffering() {
-    let (counts, image) = counted();
+    let (counts, image) = counted(64);
     let (_, call) = cluster(image, 0);
     let server = Server::start_with(&Options { body_stall: Duration::from_millis(300), ..Options::default() }, call);
     let mut slow = server.client();
@@ -211,10 +212,12 @@ async fn stalled_client_is_disconnected_with_bounded_buffering() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnected_client_frees_its_permit() {
-    let (counts, image) = counted();
+    // The snapshot must not fit in the buffers, and the clients must outnumber the permits.
+    let chunks = sweep(8, 64);
+    let (counts, image) = counted(chunks);
     let (steps, call) = cluster(image, 0);
     let server = Server::start(call);
-    for _ in 0..20 {
+    for _ in 0..sweep(10, 20) {
         let mut client = server.client();
         client.write(b"GET /v1/snapshot HTTP/1.1\r\nHost: x\r\n\r\n").await;
         let (status, _) = client.read_head().await.unwrap();
@@ -229,7 +232,7 @@ async fn disconnected_client_frees_its_permit() {
         tokio::time::sleep(Duration::from_millis(10)).await;
         answer = last.get("/v1/snapshot").await;
     }
-    assert_eq!(archive::read(&*answer.body, u64::MAX, |_| Ok(())).unwrap().size, 64 << 20);
+    assert_eq!(archive::read(&*answer.body, u64::MAX, |_| Ok(())).unwrap().size, chunks << 20);
     client::until(|| counts.ended.load(Ordering::SeqCst).is_multiple_of(2)).await;
     assert!(steps.lock().unwrap().is_empty());
 }

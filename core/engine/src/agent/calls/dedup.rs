@@ -145,8 +145,9 @@ mod tests {
 
     #[test]
     fn remembered_writes_are_bounded_and_never_accepted_twice() {
-        let (mut taken, each) = (SeenWrites::default(), 40_000);
-        let agents = 40_u64;
+        // The short form exceeds the limit per agent, and the long form exceeds the total limit.
+        let (agents, each) = lictor_test_require::sweep((1_u64, 70_000_u64), (40, 40_000));
+        let mut taken = SeenWrites::default();
         let origin = |agent| (PeerId::numbered(agent), agent);
         for id in 1..=each {
             for agent in 0..agents {
@@ -156,6 +157,7 @@ mod tests {
         let remembered: usize = taken.by_origin.values().map(|seen| seen.above.len()).sum();
         assert_eq!(remembered, taken.total);
         assert!(remembered <= MAX_REMEMBERED_TOTAL, "{remembered}");
+        assert!(taken.by_origin.values().all(|seen| seen.above.len() <= MAX_REMEMBERED));
         for id in (1..=each).step_by(997).chain([each]) {
             assert!((0..agents).all(|agent| !taken.is_new(origin(agent), CallId(id), true)), "{id}");
         }

@@ -257,6 +257,8 @@ fn quoted(text: &str) -> String {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+
     #[test]
     fn printed_rules_round_trip((prefixes, wholes) in policy(), gap in prop_oneof![Just(" "), Just("\n"), Just(" # {\n"), Just(" /* \" */ ")]) {
         let mut expected = Policy::default();

@@ -94,6 +94,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+
         #[test]
         fn chunks_keep_all_bytes_in_order(written: Vec<(u8, bool)>) {
             let (mut chunks, mut read) = (Chunks::default(), Vec::new());

@@ -257,6 +257,8 @@ fn idle_inboxes_close_and_their_number_is_limited() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+
     /// The limits hold and the acknowledgements are consistent for any sequence of inputs.
     #[test]
     fn bounds_hold(operations in prop::collection::vec((0u64..6, 0u32..90, 0usize..40_000, 0u8..12), 1..400)) {

@@ -274,7 +274,7 @@ impl Command {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: lictor_test_require::sweep(40, 200), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: lictor_test_require::sweep(12, 200), ..ProptestConfig::default() })]
 
     /// All output arrives complete and in order despite any network faults. The sender does not finish before all
     /// output has arrived.

@@ -156,7 +156,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 128)))]
 
     #[test]
     fn client_holds_states_of_the_store_and_converges(steps in vec(step(), 1..80)) {

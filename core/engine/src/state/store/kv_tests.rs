@@ -266,6 +266,8 @@ fn seen(table: &Table) -> impl PartialEq + std::fmt::Debug {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+
     #[test]
     fn deferred_writes_are_invisible_to_readers(large_change in 0..4usize, steps in vec((step(), any::<bool>()), 1..40)) {
         let sessions = store().sessions;

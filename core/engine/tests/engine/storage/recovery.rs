@@ -407,7 +407,7 @@ fn invalid_peers_file_is_refused() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: lictor_test_require::sweep(3, 12), ..ProptestConfig::default() })]
 
-    /// A flipped bit in any byte of any file is either detected or has no effect.
+    /// A flipped bit in any byte of any file is either detected or has no effect. The short form samples the bytes.
     #[test]
     fn flipped_bit_never_changes_the_state(
         steps in prop::collection::vec((1..14_usize, 0..5_u8), 2..6),
@@ -427,7 +427,7 @@ proptest! {
         server.check(&server.disk.clone().recover().unwrap());
         let names: Vec<_> = server.disk.0.keys().cloned().collect();
         for name in names {
-            for at in 0..server.disk.0[&name].len() {
+            for at in (0..server.disk.0[&name].len()).step_by(lictor_test_require::sweep(11, 1)) {
                 let mut disk = server.disk.clone();
                 disk.0.get_mut(&name).unwrap()[at] ^= 1 << bit;
                 if let Ok(recovered) = disk.recover() {

@@ -347,14 +347,14 @@ proptest! {
     }
 
     /// Truncates the last segment file at every possible offset. Checks that recovery keeps all writes before the
-    /// offset, and that the log then accepts new writes.
+    /// offset, and that the log then accepts new writes. The short form samples the offsets.
     #[test]
     fn truncated_segment_yields_a_prefix(steps in steps(2..8, any_value()), segment_bytes in 1024..4096_u64) {
         let mut bench = Bench::of(&steps, segment_bytes);
         // Remove any preallocated next segment, because it would prove that the last write was durable.
         let last_file = bench.places.last().unwrap().0.clone();
         bench.disk.0.retain(|name, _| *name <= last_file);
-        for length in 0..=bench.disk.last().len() {
+        for length in (0..=bench.disk.last().len()).step_by(lictor_test_require::sweep(7, 1)) {
             let mut disk = bench.disk.clone();
             disk.last().truncate(length);
             let recovered = disk.recover_log(None).map_err(|c| TestCaseError::fail(format!("cut to {length}: {c}")))?;

@@ -224,7 +224,7 @@ impl Damage {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: lictor_test_require::sweep(48, 256), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: lictor_test_require::sweep(24, 256), ..ProptestConfig::default() })]
 
     #[test]
     fn image_round_trips(store in any_store(), piece_bytes in 0..500usize, chunk in 1..700usize) {

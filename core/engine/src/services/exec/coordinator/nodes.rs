@@ -454,7 +454,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+        #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(8, 256)))]
 
         /// Each node's output is reported in order and without gaps, even with partial listings and out-of-order
         /// responses.

@@ -33,6 +33,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+
     /// For any sequence of events, the stored output is a prefix of the command's output, in order and without gaps.
     /// The exit code is written last, and only after all output. The command's credit never exceeds the limit, and the
     /// job eventually ends.

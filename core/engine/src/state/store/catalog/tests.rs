@@ -260,6 +260,8 @@ fn any_registration() -> impl Strategy<Value = Registration> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(lictor_test_require::sweep(32, 256)))]
+
     #[test]
     fn updates_in_place_keep_the_indexes_exact(steps in prop::collection::vec((any_registration(), 0..8), 1..30)) {
         let mut s = store();

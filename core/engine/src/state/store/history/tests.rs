@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use lictor_test_require::sweep;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -176,12 +177,17 @@ fn versions_have_their_index_time_and_writer() {
 
 #[test]
 fn contents_do_not_depend_on_when_changes_are_replayed() {
-    let settings = Settings { max_versions: 3, max_bytes: 16 << 10, ..Settings::default() };
+    // A checkpoint is due after a number of bytes, as in the short form, or after a number of changes.
+    let writes: usize = sweep(4_300, 34_000);
+    let padding: usize = sweep(4 << 10, 0);
+    let compare_every: usize = sweep(599, 4999);
+    let settings = Settings { max_versions: 3, max_bytes: sweep(256 << 10, 16 << 10), ..Settings::default() };
     let [mut eager, mut helped, mut unread] = [(); 3].map(|()| enabled(settings));
     let mut checkpoints = 0;
-    for number in 0..34_000 {
+    for number in 0..writes {
+        let value = number.to_string() + &" ".repeat(padding);
         for store in [&mut eager, &mut helped, &mut unread] {
-            apply(store, set(format!("a/{}", number % 50), number.to_string(), Mode::Set)).unwrap();
+            apply(store, set(format!("a/{}", number % 50), value.clone(), Mode::Set)).unwrap();
         }
         let exact = eager.history.prefixes()[0].next_expiry();
         assert!(wall_deadline(&unread).is_some() && wall_deadline(&unread) <= exact);
@@ -189,7 +195,7 @@ fn contents_do_not_depend_on_when_changes_are_replayed() {
             checkpoint.build();
             checkpoints += 1;
         }
-        if number % 4999 == 10 {
+        if number % compare_every == 10 {
             // Reading a clone leaves the original deferred.
             let clones = [&helped, &unread].map(Store::clone);
             assert!(clones.iter().all(|clone| clone.has_deferred_history() && *clone == eager));
@@ -429,6 +435,8 @@ fn any_command() -> impl Strategy<Value = AnyCommand> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(sweep(32, 256)))]
+
     #[test]
     fn reads_are_correct_or_fail_and_servers_agree(
         commands in vec(any_command(), 1..40),
