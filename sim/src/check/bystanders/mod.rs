@@ -1,7 +1,7 @@
 //! Compares the catalog and stale reads with the real state of the hosts.
 //!
 //! A *bystander* is an agent that has had loss-free links to a quorum and to the leader for one suspicion timeout. A quick
-//! restart keeps that status.
+//! restart keeps that status. A machine that takes a dead machine's name has no node until the catalog shows the new ID.
 //!
 //! - No entry that is proposed while an agent is a bystander fails or removes its node or its healthy service, unless a
 //!   client has written to that node. By the model, nothing else invalidates the node's sessions, and
@@ -131,6 +131,7 @@ impl Bystanders {
             let command = &world.record.model.step(self.checked).command;
             if !matches!(command, None | Some(Command::Kv(_))) {
                 bystanders.into_iter().flatten().try_for_each(|host| self.check_entry(world, host))?;
+                self.connections.note_catalog(world, world.record.model.at(self.checked));
             }
             if let Some(straggler) = self.connections.straggler(world) {
                 self.check_late_boot(world, straggler)?;
@@ -143,6 +144,9 @@ impl Bystanders {
         let model = &world.record.model;
         let index = self.checked;
         let before = model.at(index.prev());
+        if self.connections.has_node_of_predecessor(world, before, host) {
+            return Ok(());
+        }
         let after = model.at(index);
         let node = &world.hosts[host].config.name;
         let is_recent = |at: Instant| world.now().since(at) < AFTERMATH;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use lictor_core::id::PeerId;
 use lictor_core::time::{Duration, Instant};
+use lictor_model::State;
 
 use crate::fault::fleet::Blackout;
 use crate::kernel::World;
@@ -24,6 +25,8 @@ struct Connection {
     stopped: Option<Instant>,
     started: Instant,
     identity: Option<(PeerId, SocketAddr)>,
+    /// The last of the host's IDs that the catalog has shown on the host's node.
+    registered: Option<PeerId>,
 }
 
 /// The connectivity of all hosts.
@@ -66,6 +69,23 @@ impl Connections {
         }
     }
 
+    /// Records which agents have their nodes in a committed state.
+    pub(super) fn note_catalog(&mut self, world: &World, state: &State) {
+        for (connection, target) in self.hosts.iter_mut().zip(&world.hosts) {
+            let id = target.config.id;
+            if connection.registered != Some(id) && node_id(state, target) == Some(id) {
+                connection.registered = Some(id);
+            }
+        }
+    }
+
+    /// Returns whether the node with a host's name still belongs to the dead machine that the host has replaced. This
+    /// ends for good once the node has had the new ID.
+    pub(super) fn has_node_of_predecessor(&self, world: &World, state: &State, host: usize) -> bool {
+        let target = &world.hosts[host];
+        self.hosts[host].registered.is_some_and(|id| id != target.config.id && node_id(state, target) == Some(id))
+    }
+
     /// Returns the host that boots late after a blackout, if it still has time or has been connected ever since.
     pub(super) fn straggler(&self, world: &World) -> Option<usize> {
         let until = self.boots_until?;
@@ -82,6 +102,11 @@ impl Connections {
         let (suspicion, _) = world.hosts[host].config.gossip.options.suspicion_bounds(world.hosts.len());
         self.duration(world.now(), host) >= suspicion
     }
+}
+
+/// Returns the ID of the node that has a host's name.
+fn node_id(state: &State, host: &Host) -> Option<PeerId> {
+    state.node(&host.config.name)?.id.parse().ok().map(PeerId)
 }
 
 /// Returns whether a host has loss-free links to a majority of running voters. The host itself counts while it restarts.
