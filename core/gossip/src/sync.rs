@@ -81,6 +81,18 @@ impl Gossip {
         }
     }
 
+    /// Joins like [`join`](Self::join), but repeats the request of an attempt that still awaits its reply. Call this when
+    /// `address` has become reachable, because the earlier request or its reply may be lost.
+    pub fn repeat_join(&mut self, now: Instant, address: SocketAddr) {
+        self.now = now;
+        let pending = self.exchanges.iter().find(|(_, exchange)| exchange.is_join && exchange.to == address);
+        let Some((&seq, _)) = pending else { return self.join(now, [address]) };
+        if self.phase == Phase::Active {
+            let state = self.full_state(seq, false);
+            self.send_stream(address, &[state]);
+        }
+    }
+
     /// Handles the driver's report that it could not open a stream to `address`.
     pub fn handle_unreachable(&mut self, now: Instant, address: SocketAddr, reason: &str) {
         self.now = now;

@@ -2,4 +2,5 @@
 
 mod keyring;
 mod membership;
+mod rejoin;
 mod user_events;

@@ -113,6 +113,8 @@ const FIRST_EVENTS: LamportTime = LamportTime(1);
 enum Due {
     /// Rejoin the members known before the restart.
     Rejoin,
+    /// Ping the members known before the restart, while this agent is alone.
+    PingFormer,
     /// Try to reconnect to a member that had failed before the restart.
     Reconnect,
     /// Persist the member list.
@@ -360,6 +362,7 @@ impl Membership {
         while let Some(due) = self.timers.pop_due(cx.now) {
             match due {
                 Due::Rejoin => self.rejoin(cx.now),
+                Due::PingFormer => self.ping_former(cx),
                 Due::Reconnect => self.reconnect(cx),
                 Due::PersistMembers => self.persist_members(cx),
                 Due::PersistClocks => self.persist_clocks(cx),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::{Due, Membership, notify};
 use crate::agent::context::Context;
-use crate::gossip::Unseen;
+use crate::gossip::{Name, Unseen};
 use crate::io::PoolEvent;
 use crate::time::Instant;
 
@@ -19,6 +19,8 @@ pub(super) struct Rejoining {
     former: Vec<SocketAddr>,
     /// The addresses that are being tried.
     trying: BTreeSet<SocketAddr>,
+    /// The members of the last round of pings, each with the time of its ping.
+    pinged: Vec<(Name, Instant)>,
     /// Whether a failure was reported.
     reported_failure: bool,
     /// Whether a success was reported.
@@ -30,6 +32,7 @@ impl Membership {
     pub(super) fn begin_rejoining(&mut self, cx: &Context) {
         if self.gossip.unseen().any(|unseen| !unseen.had_failed) {
             self.timers.set(Due::Rejoin, cx.now);
+            self.timers.set(Due::PingFormer, cx.now + cx.config.gossip.options.probe_interval);
         }
         if self.gossip.unseen().any(|unseen| unseen.had_failed) {
             self.timers.set(Due::Reconnect, cx.now + cx.config.gossip.options.reconnect_interval);
@@ -67,6 +70,39 @@ impl Membership {
         self.timers.set(Due::Reconnect, cx.now + cx.config.gossip.options.reconnect_interval);
     }
 
+    /// Pings a few saved members while this agent is alone, and joins a member that has answered the previous round.
+    ///
+    /// The pool cannot find an agent that has restarted at a new address. The timeout and the retry interval of a join
+    /// are both longer than a suspicion, so one lost join would otherwise cost the agent its services and sessions.
+    pub(super) fn ping_former(&mut self, cx: &Context) {
+        let pinged = std::mem::take(&mut self.rejoining.pinged);
+        if self.leaving.is_some() || self.gossip.live() > 1 || self.gossip.is_contested() {
+            return;
+        }
+
+        let probe_interval = cx.config.gossip.options.probe_interval;
+        let answered = pinged.iter().find(|(name, at)| self.gossip.has_answered_since(name, *at));
+        if let Some(member) = answered.and_then(|(name, _)| self.gossip.listed_member(name.as_str())) {
+            let address = member.address;
+            self.gossip.repeat_join(cx.now, address);
+            self.timers.set(Due::PingFormer, cx.now + probe_interval);
+            return;
+        }
+
+        // A member without an ID was imported, and may still run Consul.
+        let former = self.gossip.unseen().filter(|unseen| !unseen.had_failed && unseen.member.id().is_some());
+        let mut former: Vec<Name> = former.map(|unseen| unseen.member.name.clone()).collect();
+        if !former.is_empty() {
+            self.timers.set(Due::PingFormer, cx.now + probe_interval / 2);
+        }
+        for _ in 0..former.len().min(MAX_CONCURRENT_REJOINS) {
+            let at = usize::try_from(self.rng.below(former.len() as u64)).unwrap_or(0);
+            let name = former.swap_remove(at);
+            self.gossip.recheck(cx.now, &name, false);
+            self.rejoining.pinged.push((name, cx.now));
+        }
+    }
+
     fn try_former(&mut self, now: Instant) {
         let mut chosen = Vec::new();
         while chosen.len() < MAX_CONCURRENT_REJOINS && !self.rejoining.former.is_empty() {
@@ -79,6 +115,9 @@ impl Membership {
 
     /// Handles the result of an attempt to reach a previously known member.
     pub(super) fn handle_rejoin_result(&mut self, cx: &mut Context, address: SocketAddr, answered: bool) {
+        if self.gossip.live() > 1 {
+            self.timers.clear(&Due::PingFormer);
+        }
         if !self.rejoining.trying.remove(&address) {
             return;
         }
