@@ -4,7 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::document;
+use lictor_tests::sweep;
+use serde_json::json;
+
+use crate::{document, quick_seed, sized, sized_slow_clock, slow_writers};
 
 /// Runs the simulator in `folder`. Returns its exit status and its combined stdout and stderr.
 pub(crate) fn lictor_sim(folder: &Path, arguments: &str) -> (i32, String) {
@@ -18,9 +21,9 @@ pub(crate) fn lictor_sim(folder: &Path, arguments: &str) -> (i32, String) {
 fn checkout() -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("there is room");
     let plans = folder.path().join("docs/plans");
-    fs::create_dir_all(&plans)
-        .and_then(|()| fs::copy(document("plans/slow-clock.json"), plans.join("slow-clock.json")))
-        .unwrap();
+    let original = fs::read_to_string(document("plans/slow-clock.json")).unwrap();
+    fs::create_dir_all(&plans).unwrap();
+    fs::write(plans.join("slow-clock.json"), sweep(json!(sized_slow_clock()).to_string(), original)).unwrap();
     folder
 }
 
@@ -45,9 +48,9 @@ fn follow(page: &str, folder: &Path, adapt: fn(&str) -> String) {
     assert!(steps.len() >= 4, "{steps:?}");
     for step in steps {
         let (arguments, shown) = step.split_once('\n').unwrap_or((step, ""));
-        // Shrinking must run to completion even on a busy machine.
-        let patience = if arguments.starts_with("shrink") { " --timeout 3600" } else { "" };
-        let (status, printed) = lictor_sim(folder, &format!("{}{patience}", adapt(arguments)));
+        // With either limit, the result of shrinking does not depend on the machine's load.
+        let timeout = if arguments.starts_with("shrink") { sweep(" --timeout 0", " --timeout 3600") } else { "" };
+        let (status, printed) = lictor_sim(folder, &format!("{}{timeout}", adapt(arguments)));
         let fails = !arguments.starts_with("explain") && shown.contains("FAILED");
         assert_eq!(status, i32::from(fails), "{arguments}:\n{printed}");
 
@@ -76,11 +79,13 @@ fn simulator_guide_matches_the_real_output() {
     let parts: Vec<&str> = page.split("`:\n\n```json\n").collect();
     for pair in parts.windows(2) {
         let name = pair[0].rsplit('`').next().unwrap();
-        fs::write(folder.path().join(name), pair[1].split("```").next().unwrap()).unwrap();
+        let plan = pair[1].split("```").next().unwrap();
+        let short = json!({ "clients": slow_writers(1), "recovery": "0s" });
+        fs::write(folder.path().join(name), sized(plan, short)).unwrap();
     }
     follow(&page, folder.path(), |arguments| match arguments {
         "swarm" => "swarm --for 0s --jobs 1".to_owned(),
-        _ => arguments.replace("0..100", "0..2"),
+        _ => arguments.replace("0..100", sweep("0..2 --jobs 1", "0..2")),
     });
 
     // `.ci/run` executes the example.
@@ -148,11 +153,15 @@ fn invalid_arguments_are_reported() {
 #[test]
 fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
     let folder = checkout();
-    let (status, printed) = lictor_sim(folder.path(), "swarm --scenario kv --seeds 7..8");
-    let expected = r"^passed\nkv: 1 seed \(7\.\.8\), .+ of simulated time, \d+ faults?, [\d,]+ API operations\n$";
-    assert!(status == 0 && regex::Regex::new(expected).unwrap().is_match(&printed), "{printed}");
+    let seeds = format!("{}..{}", quick_seed(), quick_seed() + 1);
+    let swarm = format!("swarm --scenario kv --seeds {seeds}");
+    let (status, printed) = lictor_sim(folder.path(), &swarm);
+    let seeds = regex::escape(&seeds);
+    let expected =
+        format!(r"^passed\nkv: 1 seed \({seeds}\), .+ of simulated time, \d+ faults?, [\d,]+ API operations\n$");
+    assert!(status == 0 && regex::Regex::new(&expected).unwrap().is_match(&printed), "{printed}");
     for option in ["--all-exercised", "--until-exercised"] {
-        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --scenario kv --seeds 7..8 {option} -v"));
+        let (status, printed) = lictor_sim(folder.path(), &format!("{swarm} {option} -v"));
         assert!(status == 1 && printed.starts_with("not exercised: ") && printed.contains("\nraft "), "{printed}");
     }
 }
@@ -184,7 +193,7 @@ fn swarm_ends_at_its_time_limit_or_its_last_seed() {
 #[test]
 fn clock_within_the_drift_limit_passes_and_is_not_shrunk() {
     let folder = checkout();
-    let plan = fs::read_to_string(document("plans/slow-clock.json")).unwrap();
+    let plan = fs::read_to_string(folder.path().join("docs/plans/slow-clock.json")).unwrap();
     fs::write(folder.path().join("sound.json"), plan.replace("-700000", "-50000")).unwrap();
     let (status, printed) = lictor_sim(folder.path(), "shrink --plan sound.json");
     assert!(status == 1 && printed.contains("there is nothing to shrink"), "{printed}");

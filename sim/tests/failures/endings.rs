@@ -1,6 +1,9 @@
 //! Tests the order of the steps with which a run ends, by reading the events of hand-written plans.
 
 use lictor_sim::{Plan, Simulation};
+use serde_json::json;
+
+use crate::sized;
 
 fn events(plan: &str) -> Vec<String> {
     let report = Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")).with_event_log(true).run();
@@ -29,9 +32,10 @@ fn upgrade_completes_after_the_recovery_and_before_the_final_scripts() {
 
 #[test]
 fn agent_that_is_down_until_the_faults_end_recovers_before_its_upgrade() {
-    let events = events(
+    let events = events(&sized(
         r#"{ "upgrade": {}, "clients": 0, "duration": "10s", "faults": [{ "at": "1ms", "crash": "n3", "for": "1m" }] }"#,
-    );
+        json!({ "duration": "3s", "recovery": "2s" }),
+    ));
 
     assert!(
         positions(&events, "the liveness probe at n3").last() < positions(&events, "n3 gets the new build").first()

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use lictor_core::io::{Incoming, Input};
 use lictor_sim::{CheckOutcome, Checker, Phase, Plan, Simulation, World};
+use lictor_tests::require_full_size;
 
 /// Where to look for the less common inputs: the kind, a scenario, and a text in the JSON of the promising plans.
 const SOURCES: [(&str, &str, &str); 19] = [
@@ -90,6 +91,9 @@ fn promising_plans(scenario: &str, text: &str) -> Vec<Plan> {
 
 #[test]
 fn seeds_send_every_kind_of_input_that_the_runtime_sends() {
+    if !require_full_size("searches the seeds of many scenarios for rare inputs") {
+        return;
+    }
     let expected = kinds_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../runtime/src"));
     let seen = Arc::new(Mutex::new(BTreeSet::<String>::new()));
     for (wanted, scenario, text) in SOURCES {

@@ -6,17 +6,24 @@ use std::process::{Command, Stdio};
 
 use lictor_sim::stats::Impact;
 use lictor_sim::{Plan, Simulation};
+use lictor_tests::sweep;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::commands::lictor_sim;
+use crate::slow_writers;
 
 /// Returns a plan with production's timing, in which `fault` lasts from 4 s to 12 s.
 fn plan_with(mut fault: Value) -> Value {
     fault["at"] = json!("4s");
     fault["for"] = json!("8s");
-    json!({ "servers": 4, "raft_multiplier": 5, "recovery": "2s", "faults": [fault] })
+    with_sized_load(json!({ "servers": 4, "raft_multiplier": 5, "recovery": sweep("0s", "2s"), "faults": [fault] }))
+}
+
+/// Replaces the plan's busy default clients in the short form of the tests.
+fn with_sized_load(plan: Value) -> Value {
+    sweep(with(plan.clone(), "clients", slow_writers(2)), plan)
 }
 
 fn split() -> Value {
@@ -57,12 +64,14 @@ fn json_of(folder: &TempDir, arguments: &str) -> Value {
 #[test]
 fn outage_lasts_as_long_as_writes_cannot_succeed() {
     let pinned = json!([{ "host": "n3", "roams_percent": 0, "mix": { "watch": 0 } }]);
+    let full_disks = json!({ "raft_multiplier": sweep(5, 1), "recovery": "2s",
+        "faults": [{ "full_disks": true, "for": "20s" }] });
     for (plan, expected) in [
         (split(), 7.5..11.0),
         (with(plan_with(json!({ "crash": "n1" })), "servers", json!(1)), 7.5..11.0),
         (with(plan_with(json!({ "isolate": "n3" })), "clients", pinned), 7.5..11.0),
         (with(with(split(), "duration", json!("9s")), "recovery", json!("0s")), 4.5..5.1),
-        (json!({ "recovery": "2s", "faults": [{ "full_disks": true, "for": "20s" }] }), 12.0..23.0),
+        (with_sized_load(full_disks), 12.0..23.0),
         (plan_with(json!({ "full_disk": "follower" })), 0.0..0.2),
         (plan_with(json!({ "isolate": "follower" })), 0.0..0.2),
         (json!({ "raft_multiplier": 5, "clients": [{ "think": "2s", "mix": { "watch": 0 } }] }), 0.0..0.2),
@@ -86,7 +95,7 @@ fn readers_have_failed_requests_but_no_outage() {
 
 #[test]
 fn expected_refusals_are_not_failures() {
-    let impact = impact(&json!({ "scenario": "kv+acl", "duration": "3s", "recovery": "0s" }));
+    let impact = impact(&json!({ "scenario": "kv+acl", "servers": sweep(1, 3), "duration": "3s", "recovery": "0s" }));
     assert!(impact.requests > 0 && impact.failed_requests == 0, "{impact:?}");
 }
 
@@ -94,12 +103,12 @@ fn expected_refusals_are_not_failures() {
 fn lock_is_lost_only_if_its_session_ends_unasked() {
     let lost = |mishaps: u64| {
         let client = json!({ "ttl_s": 10, "renews_percent": 30, "tie": "own", "mishaps_percent": mishaps,
-            "step_ms": [50, 100], "lock_delay_ms": 0 });
+            "step_ms": sweep([250, 500], [50, 100]), "lock_delay_ms": 0 });
         let lockers = json!({ "locks": 3, "clients": [client, client, client] });
-        impact(&json!({ "servers": 1, "clients": 0, "duration": "60s", "lockers": lockers })).lost_locks
+        impact(&json!({ "servers": 1, "clients": 0, "duration": sweep("20s", "60s"), "lockers": lockers })).lost_locks
     };
     assert_eq!(lost(0), 0);
-    assert!(lost(10) > 0);
+    assert!(lost(sweep(30, 10)) > 0);
 }
 
 #[test]
@@ -122,7 +131,10 @@ fn invalid_bound_is_rejected() {
 
 #[test]
 fn bound_survives_saving_and_shrinking() {
-    let bounded = with(split(), "max_outage", json!("5s"));
+    let small = json!({ "servers": 2, "raft_multiplier": 5, "clients": slow_writers(1), "recovery": "1s",
+        "faults": [{ "at": "2s", "crash": "n1", "for": "2s" }] });
+    let seconds = sweep(2, 5);
+    let bounded = with(sweep(small, split()), "max_outage", json!(format!("{seconds}s")));
     let plan = parse(&bounded);
     assert_eq!(plan.to_json().parse::<Plan>().unwrap(), plan);
     assert_eq!(parse(&json!(plan)), plan);
@@ -131,14 +143,16 @@ fn bound_survives_saving_and_shrinking() {
     assert_eq!(json_of(&folder, "swarm --plan plan.json --seeds 3..4")["verdict"], "failed");
     let (status, printed) = lictor_sim(folder.path(), "run --plan plan-3.min.json");
     assert_eq!(status, 1, "{printed}");
-    for expected in ["4 servers", "rule: plan/max-outage", "the outage exceeds 5 s"] {
+    let servers = format!("{} servers", bounded["servers"]);
+    for expected in [servers.as_str(), "rule: plan/max-outage", &format!("the outage exceeds {seconds} s")] {
         assert!(printed.contains(expected), "{printed}");
     }
 }
 
 #[test]
 fn swarm_gives_the_median_and_the_worst_seed() {
-    let folder = folder_with(&split());
+    let small = json!({ "servers": 1, "duration": "4s", "recovery": "0s", "faults": [{ "crash": "n1" }] });
+    let folder = folder_with(&sweep(small, split()));
     let outage = |seed: u64| {
         let run = json_of(&folder, &format!("run --plan plan.json --seed {seed}"));
         (run["longest_outage"]["seconds"].as_f64().unwrap(), seed)

@@ -11,8 +11,8 @@ use lictor_sim::{Answer, Ask, CheckOutcome, Checker, OpenCall, Simulation, Workl
 use lictor_tests::browser::{Browser, Tab};
 use serde_json::{Value, json};
 
-use crate::plans::{LOCKS, explain};
-use crate::slow_clock;
+use crate::plans::{explain, sized_locks};
+use crate::{sized, sized_slow_clock, slow_clock, slow_writers};
 
 /// An HTML injection payload. Without escaping, this text would end the page's data block and run a script.
 const MARKUP: &str = "</script><!-- <img src=x onerror=\"document.title='broken'\"> & /*data*/ \u{1}";
@@ -72,7 +72,7 @@ fn page_of_a_long_run_is_small_and_says_what_it_omits() {
 
 #[test]
 fn summary_says_how_long_clients_waited() {
-    let stats = Simulation::new(slow_clock()).run().stats;
+    let stats = Simulation::new(sized_slow_clock()).run().stats;
     // The first election takes one or two election timeouts, and the first write waits for it.
     for waited in [stats.longest_without_leader, stats.longest_write] {
         assert!((Duration::from_millis(100)..Duration::from_secs(2)).contains(&waited), "{stats}");
@@ -116,9 +116,11 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
 
 #[test]
 fn page_of_a_passing_run_opens_on_the_faults() {
-    let explanation = explain(r#"{ "faults": [{ "at": "6s", "crash": "leader", "for": "2s" }] }"#);
+    let plan = r#"{ "faults": [{ "at": "6s", "crash": "leader", "for": "2s" }] }"#;
+    let explanation = explain(&sized(plan, json!({ "clients": slow_writers(1), "recovery": "1s" })));
     assert!(explanation.page("").contains(r#""view":[5500000,10000000]"#));
-    assert!(explain(r#"{ "clients": 0 }"#).page("").contains(r#""view":[0,"#));
+    let without_faults = sized(r#"{ "clients": 0 }"#, json!({ "servers": 1 }));
+    assert!(explain(&without_faults).page("").contains(r#""view":[0,"#));
 
     let Some(browser) = Browser::start() else { return };
     let tab = open(&browser, &explanation);
@@ -193,7 +195,7 @@ fn markup_is_escaped_in_the_page_and_the_picture() {
 fn lease_outlasts_a_partition_briefly_and_ends_with_a_crash() {
     let plan =
         r#"{ "clients": 0, "faults": [{ "at": "2s", "isolate": "leader" }, { "at": "5s", "crash": "leader" }] }"#;
-    let explanation = explain(plan);
+    let explanation = explain(&sized(plan, json!({ "duration": "7s", "recovery": "0s" })));
     let end = |event: &Event| if let Kind::Lease { until } = event.kind { Some(until) } else { None };
     let ends: Vec<Instant> = explanation.report().recording.events.iter().filter_map(end).collect();
     assert!((Instant::from_millis(2_150)..=Instant::from_millis(2_180)).contains(&ends[0]), "{ends:?}");
@@ -202,7 +204,7 @@ fn lease_outlasts_a_partition_briefly_and_ends_with_a_crash() {
 
 #[test]
 fn page_shows_who_holds_each_lock() {
-    let explanation = explain(LOCKS);
+    let explanation = explain(&sized_locks());
     let events = &explanation.report().recording.events;
     let holds = events.iter().filter(|event| event.text.starts_with("\"lock/a\" is held by lock client"));
     let holds: Vec<_> = holds.map(|event| (event.at, event.kind)).collect();

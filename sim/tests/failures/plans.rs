@@ -6,12 +6,21 @@ use std::fs;
 use lictor_core::protocol::Protocol;
 use lictor_sim::explain::Explanation;
 use lictor_sim::{Plan, Simulation};
+use serde_json::json;
 
 use crate::commands::lictor_sim;
+use crate::{sized, sized_slow_clock};
 
 /// The first example in `docs/reference/plans.md`, with a shorter duration.
 pub(crate) const LOCKS: &str = r#"{ "servers": 3, "scenario": "locks", "duration": "8s", "recovery": "0s",
   "faults": [{ "at": "2s", "crash": "leader", "for": "5s" }, { "at": "4s", "isolate": "follower" }] }"#;
+
+/// Returns [`LOCKS`]. The short form has fewer heartbeats, and only two slow clients that compete for one lock.
+pub(crate) fn sized_locks() -> String {
+    let client = json!({ "step_ms": [100, 200], "ttl_s": 10, "mishaps_percent": 0, "hammers": false });
+    let lockers = json!({ "locks": 1, "clients": [client, client] });
+    sized(LOCKS, json!({ "scenario": "kv", "raft_multiplier": 3, "clients": 0, "lockers": lockers }))
+}
 
 pub(crate) fn explain(plan: &str) -> Explanation {
     Explanation::of(Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")))
@@ -20,7 +29,8 @@ pub(crate) fn explain(plan: &str) -> Explanation {
 #[test]
 fn short_plan_with_bom_and_crlf_runs_like_its_complete_form() {
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("short.json"), format!("\u{feff}{}\r\n", LOCKS.replace('\n', "\r\n"))).unwrap();
+    fs::write(folder.path().join("short.json"), format!("\u{feff}{}\r\n", sized_locks().replace('\n', "\r\n")))
+        .unwrap();
     let (status, log) = lictor_sim(folder.path(), "run --plan short.json -v");
     assert_eq!(status, 0, "{log}");
     for expected in ["(the leader) crashes", "is isolated from all others, for 1 s", "PUT /v1/txn [", "\" is held by "]
@@ -46,7 +56,7 @@ fn every_command_reports_the_location_of_a_plan_error() {
 
 #[test]
 fn saved_plan_with_a_late_fault_runs_with_a_warning() {
-    let (folder, mut plan) = (tempfile::tempdir().unwrap(), crate::slow_clock());
+    let (folder, mut plan) = (tempfile::tempdir().unwrap(), sized_slow_clock());
     (plan.fault_ms, plan.liveness_ms) = (1_000, 500);
     fs::write(folder.path().join("old.json"), serde_json::to_string(&plan).unwrap()).unwrap();
     fs::write(folder.path().join("new.json"), plan.to_json()).unwrap();
@@ -83,7 +93,7 @@ fn broken_assumptions_are_reported_as_the_cause() {
 fn no_call_is_logged_as_a_debug_dump() {
     for scenario in ["api+acl", "txn", "checks", "exec"] {
         let plan = format!(r#"{{ "scenario": "{scenario}", "servers": 1, "duration": "3s", "recovery": "0s" }}"#);
-        let explanation = explain(&plan);
+        let explanation = explain(&sized(&plan, json!({ "duration": "1s", "client_agents": 0 })));
         let events = explanation.report().recording.events.iter();
         let calls: Vec<_> = events.filter(|event| ["call", "read", "done"].contains(&event.kind.tag())).collect();
         assert!(!calls.is_empty());
@@ -110,6 +120,7 @@ fn seeds_upgrade_from_each_released_protocol() {
 #[test]
 fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
     let plan = format!(r#"{{ "upgrade": {{ "from": {}, "back_percent": 0 }}, "clients": 0 }}"#, Protocol::NEWEST);
+    let plan = sized(&plan, json!({ "duration": "2s", "recovery": "2s" }));
     let report = Simulation::new(plan.parse().unwrap()).run();
     assert_eq!(report.failure, None);
     let steps = report.stats.group("upgrade");
@@ -118,7 +129,8 @@ fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
 
 #[test]
 fn plan_that_names_no_protocol_upgrades_from_7() {
-    let mut plan: Plan = r#"{ "upgrade": {}, "duration": "2s", "clients": 0 }"#.parse().unwrap();
+    let plan = sized(r#"{ "upgrade": {}, "duration": "2s", "clients": 0 }"#, json!({ "recovery": "1s" }));
+    let mut plan: Plan = plan.parse().unwrap();
     let trace = |plan: &Plan| Simulation::new(serde_json::to_string(plan).unwrap().parse().unwrap()).run().trace;
     let expected = trace(&plan);
     let settings = plan.workloads.get_mut("upgrade").unwrap().as_object_mut().unwrap();
@@ -130,14 +142,16 @@ fn plan_that_names_no_protocol_upgrades_from_7() {
 
 #[test]
 fn nodes_of_lock_clients_are_not_reported_as_stale() {
-    let explanation = explain(r#"{ "scenario": "cluster", "lockers": {} }"#);
+    let short = json!({ "servers": 1, "client_agents": 0, "clients": 0, "duration": "2s", "recovery": "0s",
+        "lockers": { "clients": [{ "tie": "own", "step_ms": [500, 1000] }] } });
+    let explanation = explain(&sized(r#"{ "scenario": "cluster", "lockers": {} }"#, short));
     assert!(explanation.report().failure.is_none(), "{}", explanation.story());
 }
 
 #[test]
 fn logins_need_not_work_while_the_primary_datacenter_is_old() {
     let plan = r#"{ "datacenters": 2, "servers": 1, "client_agents": 0, "clients": 0, "duration": "1s", "login": {} }"#;
-    let mut plan: Plan = plan.parse().unwrap();
-    plan.workloads.insert("old_protocol".to_owned(), serde_json::json!({ "version": 9 }));
+    let mut plan: Plan = sized(plan, json!({ "recovery": "1s" })).parse().unwrap();
+    plan.workloads.insert("old_protocol".to_owned(), json!({ "version": 9 }));
     assert_eq!(Simulation::new(plan).run().failure, None);
 }

@@ -4,9 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use lictor_sim::Plan;
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::commands::lictor_sim;
+use crate::{quick_seed, sized};
 
 /// A short plan that passes.
 const CRASH: &str = r#"{ "scenario": "locks", "duration": "2s", "recovery": "0s", "clients": 1,
@@ -21,6 +23,10 @@ fn folder_with(plan: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("plan.json"), plan).unwrap();
     folder
+}
+
+fn folder_with_crash() -> TempDir {
+    folder_with(&sized(CRASH, json!({ "servers": 1 })))
 }
 
 /// Returns the rest of the first line that starts with `prefix`.
@@ -60,7 +66,7 @@ fn complete_plan_changes_only_in_the_seeds_of_its_datacenters() {
 
 #[test]
 fn swarm_of_a_plan_consists_of_the_runs_with_its_seeds() {
-    let folder = folder_with(CRASH);
+    let folder = folder_with_crash();
     let events = |arguments: &str| -> u64 {
         let (status, printed) = lictor_sim(folder.path(), &format!("{arguments} --plan plan.json -v"));
         assert_eq!(status, 0, "{printed}");
@@ -104,7 +110,7 @@ fn skipped_faults_are_reported_by_their_names_in_the_plan() {
 
 #[test]
 fn fresh_seeds_differ_and_can_be_repeated() {
-    let folder = folder_with(CRASH);
+    let folder = folder_with_crash();
     let fresh = || lictor_sim(folder.path(), "swarm --plan plan.json --fresh --for 0s --jobs 1").1;
     let printed = fresh();
     assert_ne!(line_after(&printed, "starting at seed "), line_after(&fresh(), "starting at seed "));
@@ -114,10 +120,11 @@ fn fresh_seeds_differ_and_can_be_repeated() {
 
 #[test]
 fn implied_scenario_is_pointed_out() {
-    let folder = folder_with(CRASH);
+    let folder = folder_with_crash();
+    let seed = quick_seed();
     for (arguments, is_implied) in [
-        ("run --seed 7", true),
-        ("swarm --seeds 7..8", true),
+        (format!("run --seed {seed}").as_str(), true),
+        (format!("swarm --seeds {seed}..{}", seed + 1).as_str(), true),
         ("plan --seed 7", true),
         ("plan --seed 7 --scenario kv", false),
         ("plan --seed 7 --plan plan.json", false),
@@ -134,7 +141,7 @@ fn implied_scenario_is_pointed_out() {
 
 #[test]
 fn run_prints_its_counters_only_on_request() {
-    let folder = folder_with(CRASH);
+    let folder = folder_with_crash();
     let (status, short) = lictor_sim(folder.path(), "run --plan plan.json");
     assert!(status == 0 && short.lines().count() <= 10 && short.ends_with("\npassed\n"), "{short}");
     assert!(line_after(&short, "totals ").contains(", 1 fault, ") && short.contains("\nlocks "), "{short}");

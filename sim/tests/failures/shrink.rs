@@ -51,11 +51,14 @@ fn shrunk(plan: &Plan, jobs: usize, time_limit: Option<Duration>) -> Shrunk {
 /// that the simulation finishes quickly.
 fn failing_plan(seed: u64, scenario: &str, crash_ms: u64) -> Plan {
     let mut plan = (seed..).map(|seed| Plan::draw(seed, scenario)).find(|plan| plan.hosts.len() > 1).expect("some are");
-    plan.faults.truncate(4);
+    plan.faults.truncate(sweep(1, 4));
     plan.faults.iter_mut().for_each(|fault| fault.at_ms %= 1_000);
     plan.faults.push(ScheduledFault::new(crash_ms, Crash { target: Target::Follower, down_ms: 50 }));
     plan.faults.sort_by_key(|fault| fault.at_ms);
-    (plan.fault_ms, plan.liveness_ms) = (2_000, 30_000);
+    plan.fault_ms = 2_000;
+    plan.liveness_ms = sweep(500, 30_000);
+    plan.raft_multiplier = sweep(1, plan.raft_multiplier);
+    plan.clients.truncate(sweep(1, usize::MAX));
     plan.clients.push(crate::slow_clock().clients.swap_remove(1));
     plan.clients.iter_mut().for_each(|client| (client.host, client.think_us) = (client.host % 2, (200_000, 400_000)));
     plan
@@ -63,12 +66,12 @@ fn failing_plan(seed: u64, scenario: &str, crash_ms: u64) -> Plan {
 
 proptest! {
     // The fixed seed keeps the cases, and therefore the test's duration, the same in every run.
-    #![proptest_config(ProptestConfig { cases: sweep(2, 6), rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: sweep(1, 6), rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn smallest_plan_fails_in_the_same_way(
         seed in 0..1_000_000_u64,
-        scenario in prop::sample::select(&["kv", "members", "locks"][..]),
+        scenario in prop::sample::select(&["kv", "members", "locks"][..sweep(1, 3)]),
         crash_ms in 1..1_000_u64,
     ) {
         let plan = failing_plan(seed, scenario, crash_ms);

@@ -8,6 +8,7 @@ use lictor_sim::Plan;
 use serde_json::{Value, json};
 
 use crate::plans::LOCKS;
+use crate::sized;
 
 /// Runs the simulator in `folder`, with `release` as the value of `LICTOR_SIM_JSON`.
 fn run(folder: &Path, release: Option<&str>, arguments: &str) -> Output {
@@ -64,7 +65,9 @@ fn shrunk_plan_is_saved_as_the_variable_or_else_the_input_says() {
     let folder = tempfile::tempdir().unwrap();
     let failing = r#"{ "duration": "3s", "recovery": "0s", "clients": 0,
       "faults": [{ "at": "1s", "drift": "leader", "by": "-90%" }, { "at": "2s", "isolate": "leader" }] }"#;
-    let (old, new) = both_spellings(&failing.parse().unwrap());
+    let short = json!({ "duration": "1s",
+        "faults": [{ "at": "500ms", "drift": "leader", "by": "-90%" }, { "at": "550ms", "isolate": "leader" }] });
+    let (old, new) = both_spellings(&sized(failing, short).parse().unwrap());
     fs::write(folder.path().join("old.json"), old).unwrap();
     fs::write(folder.path().join("new.json"), new).unwrap();
     for (release, arguments, is_old) in [
