@@ -7,9 +7,12 @@ use std::time::{Duration, Instant};
 
 use crate::agent::Agent;
 use crate::client::Client;
+use crate::wait;
 
 /// The interval between writes. A slow response delays the next write.
 const PACE: Duration = Duration::from_millis(10);
+/// The interval between writes in the short tests of a debug build.
+const SLOW_PACE: Duration = Duration::from_millis(100);
 
 /// A worker that runs periodically on a background thread until it is stopped.
 #[derive(Debug)]
@@ -36,7 +39,7 @@ impl<T: Send + 'static> Background<T> {
                 }
                 // After a delay, skip the missed iterations instead of catching up.
                 next = (next + pace).max(Instant::now());
-                thread::sleep(next.saturating_duration_since(Instant::now()));
+                thread::park_timeout(next.saturating_duration_since(Instant::now()));
             }
             worker
         });
@@ -63,7 +66,10 @@ impl<T: Send + 'static> Background<T> {
     #[must_use]
     pub fn stop(mut self) -> T {
         self.end();
-        self.worker.take().expect("it is stopped once").join().expect("the worker does not panic")
+        let worker = self.worker.take().expect("it is stopped once");
+        // Do not wait for the rest of the interval.
+        worker.thread().unpark();
+        worker.join().expect("the worker does not panic")
     }
 }
 
@@ -110,7 +116,7 @@ impl Load {
     pub fn by(client: Client, folder: &str) -> Self {
         let (written, last) = (Written::default(), Instant::now());
         Self(Background::start(
-            PACE,
+            wait::pace(SLOW_PACE, PACE),
             Writer { client, folder: folder.to_owned(), written, next: 0, last },
             Writer::write,
         ))

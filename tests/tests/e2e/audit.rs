@@ -8,7 +8,7 @@ use std::process::Command;
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::server_of;
 use lictor_tests::wait::{TIMEOUT, until_within};
-use lictor_tests::{Agent, Answer, binary, until};
+use lictor_tests::{Agent, Answer, binary, require_full_size, until};
 use serde_json::{Value, json};
 
 use super::acl::ask;
@@ -151,6 +151,9 @@ fn reads_are_recorded_if_enabled_and_files_are_rotated() {
 
 #[test]
 fn records_dropped_from_a_full_queue_are_counted_in_the_log() {
+    if !require_full_size("fills the queue of the audit log") {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let logs = directory.path().join("logs");
     fs::create_dir(&logs).unwrap();

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use lictor_tests::agent::{Signal, server_options};
 use lictor_tests::cluster::own_address;
-use lictor_tests::{Agent, Http, until};
+use lictor_tests::{Agent, Http, sweep, until};
 
-const KILLS: u64 = 50;
 const WRITERS: usize = 4;
 /// The number of keys that each writer cycles through.
 const KEYS: u64 = 16;
@@ -82,7 +81,8 @@ impl Load {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_the_process_is_killed_fifty_times_under_load() {
+fn nothing_acknowledged_is_lost_when_the_process_is_killed_repeatedly_under_load() {
+    let kills: u64 = sweep(6, 50);
     let directory = tempfile::tempdir().unwrap();
     let load = Arc::new(Load {
         address: Mutex::new(None),
@@ -100,11 +100,11 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed_fifty_times_under_loa
     // acknowledge their writes.
     let mut options = server_options(directory.path());
     options.push(own_address().replace("-bind=", "-client="));
-    for kill in 0..KILLS {
+    for kill in 0..kills {
         let agent = Agent::start(&options);
         agent.wait_for_leader();
         load.check(&agent);
-        // Vary the number of writes from a few to a few hundred, so that the kill hits many different moments.
+        // Vary the number of writes in each round, so that the kills hit different moments.
         let enough = load.acknowledged.load(Ordering::Relaxed) + 5 + kill * kill % 293;
         *load.address.lock().unwrap() = Some(agent.address());
         until("writes are acknowledged", || (load.acknowledged.load(Ordering::Relaxed) >= enough).then_some(()));
@@ -119,7 +119,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed_fifty_times_under_loa
     let agent = Agent::on(directory.path());
     agent.wait_for_leader();
     load.check(&agent);
-    println!("{} writes were acknowledged over {KILLS} kills", load.acknowledged.load(Ordering::Relaxed));
+    println!("{} writes were acknowledged over {kills} kills", load.acknowledged.load(Ordering::Relaxed));
 }
 
 #[test]

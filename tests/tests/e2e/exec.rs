@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, sweep, until};
 use serde_json::Value;
 
 const NAMES: [&str; 5] = ["s0", "s1", "s2", "c0", "c1"];
@@ -186,19 +186,19 @@ fn log_index(agent: &Agent) -> u64 {
 /// A client agent collects large outputs from two servers and another client agent. Only the first 64 KiB of each
 /// output go through the raft log.
 fn large_output_bypasses_the_raft_log(agents: &[Agent]) {
-    const LINES: usize = 200_000;
+    let lines: usize = sweep(40_000, 200_000);
     let before = log_index(&agents[0]);
-    let flood = format!("yes 0123456789abcde | head -n {LINES}");
+    let flood = format!("yes 0123456789abcde | head -n {lines}");
     let output = exec(&agents[4], &["-wait=20s", "-node=^(s0|s1|c0)$", &flood]);
     let after = log_index(&agents[0]);
     assert!(output.status.success(), "{:?}", output.status);
     let text = out(&output);
     for name in ["s0", "s1", "c0"] {
         let line = format!("    {name}: 0123456789abcde");
-        assert_eq!(text.lines().filter(|shown| *shown == line).count(), LINES, "{name}");
+        assert_eq!(text.lines().filter(|shown| *shown == line).count(), lines, "{name}");
         assert!(text.contains(&format!("==> {name}: finished with exit code 0")), "{name}");
     }
-    // Sending all output through the store would take 2,344 chunks.
+    // Sending all output through the store would take 469 chunks in the short form, and 2,344 in the long form.
     let took = after - before;
     println!("{took} entries of the log");
     assert!((48..400).contains(&took), "it took {took} entries of the log");

@@ -7,7 +7,7 @@ use std::process::Command;
 use api_client::{Client, Error};
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, require_full_size, until};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, token, wait_for_tokens};
@@ -269,6 +269,9 @@ fn deletion_that_discards_history_warns_the_user_and_the_operator() {
 
 #[test]
 fn deletion_that_discards_history_warns_through_a_client_agent() {
+    if !require_full_size("deletes more than 100,000 keys") {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let server = dev();
     let agent = Agent::start(&joining(client("client", directory.path()), &server));

@@ -9,7 +9,7 @@ use std::thread;
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client, joining, server_of, wait_for_members, wait_for_voters};
 use lictor_tests::load::Load;
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, sweep, until};
 use serde_json::json;
 
 const FIRST: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
@@ -66,7 +66,8 @@ fn keys_are_rotated_on_five_agents_under_load() {
     wait_for_cluster(&agents, &names);
     assert!(agents[0].output().contains("Gossip encrypt: true"));
     let load = [Load::start(&agents[0]), Load::start(&agents[4])];
-    for (round, (old, new)) in [(FIRST, SECOND), (SECOND, FIRST), (FIRST, SECOND)].into_iter().enumerate() {
+    let rotations = [(FIRST, SECOND), (SECOND, FIRST), (FIRST, SECOND)];
+    for (round, (old, new)) in rotations.into_iter().take(sweep(1, rotations.len())).enumerate() {
         for (step, operation) in
             [format!("-install={new}"), format!("-use={new}"), format!("-remove={old}")].iter().enumerate()
         {
@@ -102,7 +103,7 @@ fn concurrent_commands_do_not_lock_a_server_out() {
         servers.push(Agent::start(&encrypted(server_of(3, name, directory.path()), servers.first())));
     }
     wait_for_cluster(&servers, &SERVERS);
-    for _ in 0..12 {
+    for _ in 0..sweep(2, 12) {
         keyring(&servers[0], &format!("-install={SECOND}"));
         let (used, removed) = thread::scope(|scope| {
             let used = scope.spawn(|| run_keyring(&servers[0], &format!("-use={SECOND}")));
@@ -136,13 +137,17 @@ fn concurrent_commands_do_not_lock_a_server_out() {
 fn agents_without_the_key_cannot_join() {
     let directory = tempfile::tempdir().unwrap();
     let inside = Agent::start(&["-dev", "-node=inside", &format!("-encrypt={FIRST}")]);
-    for (name, key, why) in [
+    // Each agent waits for its join to time out, so both run at once.
+    let outsiders = [
         ("other", Some(SECOND), "the packet is encrypted with a key that is not in this agent's keyring"),
         ("plain", None, "the packet is not encrypted"),
-    ] {
+    ]
+    .map(|(name, key, why)| {
         let mut options = vec![format!("-node={name}"), format!("-data-dir={}", directory.path().join(name).display())];
         options.extend(key.map(|key| format!("-encrypt={key}")));
-        let mut outside = Process::agent(&joining(options, &inside));
+        (Process::agent(&joining(options, &inside)), why)
+    });
+    for (mut outside, why) in outsiders {
         assert!(!outside.wait().success());
         let said = outside.output();
         assert!(said.contains("gossip encryption key differs"), "{said}");

@@ -16,12 +16,10 @@ use lictor_tests::cluster::{
     client as client_options, joining, leader, own_address, server_of, wait_for_members, wait_for_voters,
 };
 use lictor_tests::wait::{TIMEOUT, until_within};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, sweep, until};
 use rustix::process::{Pid, kill_process_group};
 use serde_json::json;
 
-/// The number of times that the leader is killed.
-const KILLS: usize = 10;
 const TTL: Duration = Duration::from_secs(4);
 const LOCK_DELAY: Duration = Duration::from_secs(1);
 /// Extra time for a waiting client to notice a free lock on a busy machine. An abandoned lock becomes free after twice
@@ -163,6 +161,7 @@ fn locks_hold_while_leaders_are_killed_and_holders_are_stopped() {
 
 fn mutual_exclusion_holds_while_leaders_are_killed(cluster: &mut Cluster, journal: &Journal) {
     let start = Instant::now();
+    let kills = sweep(2, 10);
     let stop = AtomicBool::new(false);
     let addresses: Vec<_> = cluster.clients.iter().map(Agent::address).collect();
     thread::scope(|scope| {
@@ -174,7 +173,7 @@ fn mutual_exclusion_holds_while_leaders_are_killed(cluster: &mut Cluster, journa
         }
         // Stop the contenders even if an assertion fails.
         let _end = SetOnDrop(&stop);
-        for _ in 0..KILLS {
+        for _ in 0..kills {
             let before = journal.lines().len();
             cluster.kill_the_leader();
             until("work goes on", || (journal.lines().len() > before).then_some(()));
@@ -186,7 +185,7 @@ fn mutual_exclusion_holds_while_leaders_are_killed(cluster: &mut Cluster, journa
         }
     });
     let (passed, refused) = journal.fenced();
-    println!("{KILLS} leaders were killed in {:?}; {} lines were written", start.elapsed(), passed.len());
+    println!("{kills} leaders were killed in {:?}; {} lines were written", start.elapsed(), passed.len());
     assert_eq!(refused, [], "nobody was stopped, so nobody may have worked beyond his time");
     for pair in passed.windows(2) {
         assert!(pair[0].0 < pair[1].0 || pair[0].1 == pair[1].1, "two in one tenure: {pair:?}");

@@ -6,11 +6,16 @@ use std::path::{Path, PathBuf};
 
 use lictor_tests::agent::{Process, Signal, server_options};
 use lictor_tests::cluster::{joining, own_address, server_of, wait_for_members, wait_for_voters};
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, sweep, until};
 
 const NAMES: [&str; 3] = ["s0", "s1", "s2"];
 
-fn write(agent: &Agent, from: u32, to: u32) {
+/// Returns the number of keys that a cluster starts with.
+fn key_count() -> usize {
+    sweep(60, 300)
+}
+
+fn write(agent: &Agent, from: usize, to: usize) {
     let mut http = agent.http();
     for n in from..to {
         let answer = http.request("PUT", &format!("/v1/kv/load/{n}"), &[b'v'; 1000]).unwrap();
@@ -89,7 +94,7 @@ fn address_options(agent: &Agent) -> [String; 3] {
     [format!("-server-port={port}"), format!("-serf-lan-port={}", gossip.port()), format!("-bind={}", gossip.ip())]
 }
 
-/// Starts three servers, writes 300 keys, and waits until every server has all of them.
+/// Starts three servers, writes the keys, and waits until every server has all of them.
 fn cluster(root: &Path) -> Vec<Agent> {
     let options = |name| [server_of(3, name, root), vec![own_address()]].concat();
     let mut servers = vec![Agent::start(&options(NAMES[0]))];
@@ -100,10 +105,11 @@ fn cluster(root: &Path) -> Vec<Agent> {
     servers[0].wait_for_leader();
     wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
     servers[0].put("/v1/operator/autopilot/configuration", br#"{"ServerStabilizationTime": "1s"}"#);
-    write(&servers[0], 0, 300);
+    write(&servers[0], 0, key_count());
+    let last_key = format!("/v1/kv/load/{}?stale", key_count() - 1);
     // A write needs only a quorum, so one server may lag.
     for server in &servers {
-        until("the last key is replicated", || (server.get("/v1/kv/load/299?stale").status == 200).then_some(()));
+        until("the last key is replicated", || (server.get(&last_key).status == 200).then_some(()));
     }
     servers
 }
@@ -131,7 +137,7 @@ fn assert_rejoins_after(damage: fn(&Path)) {
     servers.remove(2).end(Signal::KILL);
     until("there is a leader again", || (servers[1].ask("PUT", "/v1/kv/after", b"x").text() == "true").then_some(()));
     let keys = servers[1].get("/v1/kv/load/?keys&consistent").json();
-    assert_eq!(keys.as_array().map(Vec::len), Some(300));
+    assert_eq!(keys.as_array().map(Vec::len), Some(key_count()));
 }
 
 #[test]
@@ -214,6 +220,7 @@ fn cluster_recovers_from_the_longest_log_if_all_logs_lose_their_tails() {
     servers[0].put("/v1/kv/after", b"x");
     let keys = servers[2].get("/v1/kv/load/?keys&consistent").json();
     let count = keys.as_array().map_or(0, Vec::len);
-    assert!((200..300).contains(&count), "{count} keys: nine tenths of the log had more than 200");
+    let expected = key_count() * 2 / 3..key_count();
+    assert!(expected.contains(&count), "{count} keys: nine tenths of the log had {expected:?}");
     assert!(!data[longest].join("raft/peers.json").exists() && !data[longest].join("raft/lost-info").exists());
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client, joining, server_of, wait_for_voters};
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, sweep, until};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured, token};
@@ -163,14 +163,15 @@ fn log_and_check_output_have_no_secrets() {
 #[test]
 fn failed_requests_are_truncated_and_counted() {
     let agent = strict(json!({ "log_level": "info" }));
-    let (long, before) = ("x".repeat(30_000), agent.output().len());
+    let (long, before) = ("x".repeat(sweep(3_000, 30_000)), agent.output().len());
     let mut http = agent.http();
-    for n in 0..200 {
+    let rounds = sweep(60, 200);
+    for n in 0..rounds {
         assert_eq!(http.request("GET", &format!("/v1/kv/{long}{n}"), b"").unwrap().status, 403);
         assert_eq!(http.request("GET", &format!("/v1/kv/a?dc={long}{n}"), b"").unwrap().status, 500);
     }
     until("both kinds are counted", || (agent.output().matches("log: suppressed ").count() >= 2).then_some(()));
     let output = agent.output().split_off(before);
     assert!(output.lines().all(|line| line.len() < 1_200), "{output}");
-    assert!(output.lines().filter(|line| line.contains("http: Request")).count() < 200, "{output}");
+    assert!(output.lines().filter(|line| line.contains("http: Request")).count() < rounds, "{output}");
 }

@@ -1,5 +1,7 @@
 //! End-to-end tests, which run real agents and commands as processes, with real sockets and disks. The tests form a
 //! single binary, because each additional binary would be linked and run separately.
+//!
+//! Tests start in alphabetical order. Keep long waits out of the last modules, where they would leave the machine idle.
 
 mod acl;
 mod acl_page;
@@ -24,6 +26,7 @@ mod commands_everyday;
 mod configuration;
 mod consul_name;
 mod consul_versions;
+mod datacenters;
 mod discovery;
 mod disk_full;
 mod dns;
@@ -82,7 +85,6 @@ mod ui_browser;
 mod ui_overview;
 mod ui_proxy;
 mod upgrade;
-mod wan;
 mod warnings;
 mod watch_changes;
 mod watches;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use lictor_tests::cluster::{client, server_of, status, wait_for_voters};
 use lictor_tests::netns::Net;
 use lictor_tests::wait::until_within;
-use lictor_tests::{Agent, require, require_program, until};
+use lictor_tests::{Agent, require, require_program, sweep, until};
 
 /// A generous timeout, because packet loss slows everything down.
 const LONG: Duration = Duration::from_secs(90);
@@ -70,21 +70,21 @@ fn write(agent: &Agent, key: &str) {
 
 #[test]
 fn twenty_percent_packet_loss_causes_no_member_failures() {
-    const WRITES: usize = 30;
-    const AT_LEAST: Duration = Duration::from_secs(15);
+    let writes = sweep(8, 30);
+    let at_least = Duration::from_secs(sweep(8, 15));
     let directory = tempfile::tempdir().unwrap();
     let Some(agents) = Agents::start(5, directory.path()) else { return };
     let Some(()) = require("packet-loss", agents.net.lose(20)) else { return };
     assert_packet_loss(&agents.net);
     // Each member is probed about once per second. Run long enough for some of the probes to be lost.
     let (start, mut written, mut slowest) = (Instant::now(), 0, Duration::ZERO);
-    while written < WRITES || start.elapsed() < AT_LEAST {
+    while written < writes || start.elapsed() < at_least {
         let before = Instant::now();
         write(&agents.all[3 + written % 2], &format!("lossy/{written}"));
         slowest = slowest.max(before.elapsed());
         written += 1;
         // Pace the writes, because this test is about membership and not about TCP retransmissions.
-        agents.all[4].http().is_silent(Duration::from_millis(100));
+        agents.all[4].http().is_silent(Duration::from_millis(sweep(400, 100)));
     }
     println!("{written} writes in {:?} with a fifth lost, the slowest in {slowest:?}", start.elapsed());
     assert_eq!(agents.failures(), 0, "a live member was taken for dead");

@@ -9,7 +9,7 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use lictor_tests::agent::Signal;
-use lictor_tests::{Agent, binary};
+use lictor_tests::{Agent, binary, require_full_size};
 use serde_json::{Value, json};
 
 /// Starts a dev agent and waits until it accepts writes.
@@ -161,6 +161,9 @@ fn a_damaged_archive_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_snapshot_of_fifty_mebibytes_takes_little_memory() {
+    if !require_full_size("measures the memory for a snapshot of 50 MiB") {
+        return;
+    }
     const VALUES: u64 = 100;
     let (first, second, files) =
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

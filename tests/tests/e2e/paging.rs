@@ -103,7 +103,7 @@ fn an_export_reports_only_changes_under_its_prefix() {
 #[test]
 fn older_server_rejects_ttls_but_still_exports() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(released) = require("released-binaries", unpack(SECOND, directory.path())) else { return };
+    let Some(released) = require("released-binaries", unpack(SECOND)) else { return };
     let old = Agent::start_build(&released, &server_of(1, "old", directory.path()));
     let new = Agent::start(&joining(client("new", directory.path()), &old));
     new.wait_for_leader();

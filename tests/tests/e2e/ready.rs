@@ -9,7 +9,7 @@ use lictor_tests::client::Client;
 use lictor_tests::cluster::{client, joining, own_address, server_of};
 use lictor_tests::load::{Background, Load};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, sweep, until};
 use serde_json::json;
 
 use super::acl::configured;
@@ -61,7 +61,7 @@ fn look_up(agent: &Agent) -> Background<u32> {
     socket.connect(format!("127.0.0.1:{}", dns::port(agent))).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut http = Client::new(agent);
-    Background::start(Duration::from_millis(20), 0, move |found| {
+    Background::start(Duration::from_millis(sweep(200, 20)), 0, move |found| {
         let mut reply = [0; 512];
         socket.send(&dns::question(1, "web.service.consul", dns::A)).unwrap();
         socket.recv(&mut reply).unwrap();
@@ -98,7 +98,8 @@ fn servers_lose_their_disks_and_addresses_at_the_pace_of_the_probe() {
 
     let load = Load::start(&second);
     let lookups = [&first, &second].map(look_up);
-    for name in NAMES {
+    // The second replacement loses the quorum if the probe has passed too early after the first.
+    for name in NAMES.into_iter().take(sweep(2, NAMES.len())) {
         servers.remove(0).end(Signal::KILL);
         fs::remove_dir_all(directory.join(name)).unwrap();
         servers.push(start(name));
@@ -108,7 +109,10 @@ fn servers_lose_their_disks_and_addresses_at_the_pace_of_the_probe() {
     let written = load.stop();
     let found = lookups.map(Background::stop);
     println!("{} writes, longest pause {:?}, {found:?} lookups", written.acknowledged.len(), written.longest_pause);
-    assert!(written.acknowledged.len() > 20 && found.iter().all(|count| *count > 10), "there was no load");
+    assert!(
+        written.acknowledged.len() > sweep(4, 20) && found.iter().all(|count| *count > sweep(2, 10)),
+        "there was no load"
+    );
     for server in &servers {
         assert_no_write_lost(server, &written);
     }

@@ -16,7 +16,7 @@ const WARNING: &str = "x-lictor-warning";
 fn service_list_is_filtered_unless_the_server_is_too_old() {
     for (release, expected) in [(FOURTH, json!({ "consul": [], "web": [] })), (FIFTH, json!({ "web": [] }))] {
         let directory = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let Some(released) = require("released-binaries", unpack(release, directory.path())) else { return };
+        let Some(released) = require("released-binaries", unpack(release)) else { return };
         let mut options = server_of(1, "server", directory.path());
         options.push("-max-protocol=11".to_owned());
         let server = Agent::start_build(&released, &options);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining, server_of, status, wait_for_members, wait_for_voters};
 use lictor_tests::load::{Load, Written};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, sweep, until};
 
 /// A way to make a server leave the cluster permanently.
 #[derive(Clone, Copy, Debug)]
@@ -71,10 +71,11 @@ fn every_server_is_replaced_and_no_write_is_lost() {
         let old = format!("old{number}");
         until("the others know that it left", || (status(&client, &old) == Some("left")).then_some(()));
     }
+    let enough = sweep(20, 100);
     // A slow machine needs more time for enough writes. The margin allows for writes that were not acknowledged.
     until("enough keys are written", || {
         let keys = client.get("/v1/kv/load/?keys");
-        (keys.status == 200 && keys.json().as_array()?.len() > 120).then_some(())
+        (keys.status == 200 && keys.json().as_array()?.len() > enough + enough / 5).then_some(())
     });
     let written = load.stop();
 
@@ -83,7 +84,7 @@ fn every_server_is_replaced_and_no_write_is_lost() {
         "{number} writes were acknowledged, {} refused; longest pause {:?}",
         written.refused, written.longest_pause
     );
-    assert!(number > 100, "{number} writes are no load");
+    assert!(number > enough, "{number} writes are no load");
     for agent in servers.iter().chain([&client]) {
         assert_no_write_lost(agent, &written);
     }

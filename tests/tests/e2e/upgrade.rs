@@ -14,7 +14,7 @@ use lictor_tests::agent::{Process, Signal};
 use lictor_tests::client::Client;
 use lictor_tests::cluster::{client, server_of};
 use lictor_tests::load::{Background, Load, Written};
-use lictor_tests::{Agent, Answer, binary, require, until};
+use lictor_tests::{Agent, Answer, binary, require, sweep, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -30,8 +30,6 @@ const NAMES: [&str; 5] = ["s0", "s1", "s2", "stays", "leaves"];
 const SERVERS: usize = 3;
 const STAYS: usize = 3;
 const LEAVES: usize = 4;
-/// The interval between renewals of a lock's session. A rival client tries to acquire the lock at the same interval.
-const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The errors that a client may get while its own agent restarts. Open connections break, new connections are refused,
 /// and blocking queries get a shutdown error. These errors are expected with every build.
@@ -69,7 +67,7 @@ impl Cluster {
     /// Starts a cluster of the released build. Returns `None` if that build is unavailable.
     fn start(release: Release, first: u8) -> Option<Self> {
         let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder can be made");
-        let released = require("released-binaries", unpack(release, directory.path()))?;
+        let released = require("released-binaries", unpack(release))?;
         // Build the current binary up front, so that the build does not stall the clients later.
         binary::lictor();
         let (agents, step, restarted) = (Vec::new(), Arc::default(), Vec::new());
@@ -441,14 +439,15 @@ impl Lock {
         };
         let (own, others) = (session(at, ttl), session((at + 1) % SERVERS, None));
         assert_eq!(ask(agent, ROOT, "PUT", &format!("{key}?acquire={own}"), "held").text(), "true");
+        let interval = Duration::from_millis(sweep(1_000, 200));
         let holder = ttl.map(|_| {
             let renewal = format!("/v1/session/renew/{own}");
-            Background::start(LOCK_INTERVAL, cluster.client(at), move |client| {
+            Background::start(interval, cluster.client(at), move |client| {
                 client.ask("PUT", &renewal, b"");
             })
         });
         let theft = format!("{key}?acquire={others}");
-        let rival = Background::start(LOCK_INTERVAL, cluster.client((at + 1) % NAMES.len()), move |client| {
+        let rival = Background::start(interval, cluster.client((at + 1) % NAMES.len()), move |client| {
             let taken = client.ask("PUT", &theft, b"stolen");
             assert!(taken.is_none_or(|answer| answer.text() == "false"), "{theft}");
         });
@@ -502,8 +501,8 @@ struct Work {
 
 impl Work {
     fn start(cluster: &Cluster) -> Self {
-        let loads = NAMES.iter().enumerate().map(|(at, name)| {
-            let folder = format!("load-{name}");
+        let loads = sweep(vec![1, STAYS], (0..NAMES.len()).collect()).into_iter().map(|at| {
+            let folder = format!("load-{}", NAMES[at]);
             let load = Load::by(cluster.client(at), &folder);
             (folder, load)
         });
@@ -527,8 +526,9 @@ impl Work {
 
     /// Makes writes of every kind, and asserts that the servers of the partially upgraded cluster hold the same data.
     fn compare(&mut self, cluster: &Cluster) {
-        for (agent, name) in cluster.agents.iter().zip(NAMES) {
-            write_all_kinds(agent, &format!("{name}-{}", cluster.restarted.len()));
+        // The first two servers run different builds, both in an upgrade and before a rollback.
+        for at in sweep(vec![0, 1, STAYS], (0..NAMES.len()).collect()) {
+            write_all_kinds(&cluster.agents[at], &format!("{}-{}", NAMES[at], cluster.restarted.len()));
         }
         self.change(cluster, "half-way");
         let _loads: Vec<_> = self.loads.iter().map(|(_, load)| load.pause()).collect();
@@ -557,7 +557,7 @@ impl Work {
             let (written, client) = load.stop_client();
             let Written { acknowledged, refused, longest_pause } = &written;
             println!("{folder}: {} writes, {refused} failed, longest pause {longest_pause:?}", acknowledged.len());
-            assert!(acknowledged.len() > 50, "{} writes are no load", acknowledged.len());
+            assert!(acknowledged.len() > sweep(5, 50), "{} writes are no load", acknowledged.len());
             for agent in &cluster.agents {
                 assert_all_there(agent, &folder, acknowledged);
             }

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
 
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, require_full_size, until};
 use serde_json::json;
 
 const ROOT: &str = "root";
@@ -87,6 +87,9 @@ fn assert_peak(agent: &Agent, limit: usize, what: &str) {
 
 #[test]
 fn every_route_and_form_survives_its_most_expansive_input() {
+    if !require_full_size("sends the largest input to every route and form") {
+        return;
+    }
     let agent = capped_agent("deny");
     let mut all = inputs::of_forms(&agent);
     all.extend(inputs::of_routes(&agent));

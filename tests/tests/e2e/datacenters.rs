@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use lictor_tests::agent::{Agent, Signal};
@@ -148,11 +149,17 @@ fn tokens_work_in_all_datacenters_and_the_down_policy_applies() {
     println!("a destroyed token had no effect anywhere after {:?}", begin.elapsed());
 
     primary.end(Signal::KILL);
-    for (agent, (policy, known, unknown)) in others.iter().zip(policies) {
-        // Cached results remain valid for one more second.
-        until(policy, || (write(agent, &made) == known).then_some(()));
-        assert_eq!((write(agent, "never-seen"), write(agent, &made)), (unknown, known), "{policy}");
-    }
+    // Each datacenter waits for its requests to the primary to time out, so all are checked at once.
+    thread::scope(|scope| {
+        for (agent, (policy, known, unknown)) in others.iter().zip(policies) {
+            let made = &made;
+            scope.spawn(move || {
+                // Cached results remain valid for one more second.
+                until(policy, || (write(agent, made) == known).then_some(()));
+                assert_eq!((write(agent, "never-seen"), write(agent, made)), (unknown, known), "{policy}");
+            });
+        }
+    });
 }
 
 #[test]
