@@ -120,7 +120,7 @@ impl fmt::Display for Failure {
 /// ```
 /// use lictor_sim::{Plan, Simulation};
 ///
-/// let report = Simulation::new(Plan::draw(1, "kv")).run();
+/// let report = Simulation::new(Plan::draw(31, "kv")).run();
 /// assert_eq!(report.failure, None);
 /// ```
 #[derive(Debug)]

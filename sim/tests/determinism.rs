@@ -8,12 +8,20 @@ use lictor_sim::swarm::{Options, swarm, swarm_until};
 use lictor_sim::{Plan, Simulation};
 use lictor_tests::sweep;
 
-/// Returns the plan of a seed. A short sweep ends its faults after two seconds.
+/// Returns the plan of a seed. The seeds of the short sweep have small clusters and early faults.
 fn plan_of(seed: u64, scenario: &str) -> Plan {
     let mut plan = Plan::draw(seed, scenario);
-    plan.fault_ms = sweep(2_000, plan.fault_ms);
-    plan.faults.retain(|fault| fault.at_ms < plan.fault_ms);
+    fit_to_sweep(&mut plan);
     plan
+}
+
+/// Limits each datacenter of a short sweep to two seconds of faults, three seconds of recovery and two clients.
+fn fit_to_sweep(plan: &mut Plan) {
+    plan.fault_ms = sweep(2_000, plan.fault_ms);
+    plan.liveness_ms = sweep(3_000, plan.liveness_ms);
+    plan.faults.retain(|fault| fault.at_ms < plan.fault_ms);
+    plan.clients.truncate(sweep(2, usize::MAX));
+    plan.wan.iter_mut().flat_map(|wan| &mut wan.others).for_each(fit_to_sweep);
 }
 
 /// Asserts that repeating a seed produces the same trace and statistics, whichever simulation kernel runs it.
@@ -33,23 +41,26 @@ fn assert_deterministic(seed: u64, scenario: &str) {
 
 #[test]
 fn scenarios_of_one_datacenter_are_deterministic() {
-    for (seed, scenario) in [(1, "kv"), (2, "members"), (1, "cluster"), (3, "locks"), (3, "exec"), (1, "acl")] {
+    let short = [(15, "kv"), (37, "members"), (23, "cluster"), (15, "locks"), (3, "exec"), (7, "acl")];
+    let long = [(1, "kv"), (2, "members"), (1, "cluster"), (3, "locks"), (3, "exec"), (1, "acl")];
+    for (seed, scenario) in sweep(short, long) {
         assert_deterministic(seed, scenario);
     }
 }
 
 #[test]
 fn several_datacenters_are_deterministic() {
-    assert_deterministic(3, "wan");
+    assert_deterministic(sweep(34, 3), "wan");
 }
 
 #[test]
 fn run_is_independent_of_threads_and_event_log() {
-    let plan = plan_of(1, "kv");
+    let plan = plan_of(sweep(29, 1), "kv");
     let alone = Simulation::new(plan.clone()).with_event_log(true).run();
     assert!(!alone.event_log.is_empty());
     let traces: Vec<_> = std::thread::scope(|scope| {
-        let runs: Vec<_> = (0..4).map(|_| scope.spawn(|| run(&plan, Kernel::default(), false).trace)).collect();
+        let runs: Vec<_> =
+            (0..sweep(2, 4)).map(|_| scope.spawn(|| run(&plan, Kernel::default(), false).trace)).collect();
         runs.into_iter().map(|run| run.join().expect("no run panics")).collect()
     });
     assert!(traces.iter().all(|trace| *trace == alone.trace));
@@ -58,12 +69,12 @@ fn run_is_independent_of_threads_and_event_log() {
 #[test]
 fn different_seeds_produce_different_runs() {
     let trace = |seed| run(&plan_of(seed, "kv"), Kernel::Plain, false).trace;
-    assert_ne!(trace(1), trace(7));
+    assert_ne!(trace(sweep(29, 1)), trace(sweep(19, 7)));
 }
 
 #[test]
 fn plan_survives_a_json_round_trip() {
-    let plan = plan_of(1, "kv");
+    let plan = plan_of(sweep(29, 1), "kv");
     let text = serde_json::to_string(&plan).expect("a plan is plain data");
     let read: Plan = serde_json::from_str(&text).expect("what was printed can be read");
     assert_eq!(run(&plan, Kernel::Plain, false).trace, run(&read, Kernel::Plain, false).trace);
@@ -73,8 +84,13 @@ fn plan_survives_a_json_round_trip() {
 fn swarm_ends_at_the_last_seed_or_when_its_condition_holds() {
     let scenario = "kv".parse().expect("there is such a scenario");
     let (size, check_determinism) = (Size::default(), false);
-    let options = Options { seeds: 7..9, jobs: 1, scenario, size, check_determinism, most_failures: 1 };
-    assert_eq!(swarm(&options, |_| {}).stats.runs, 2);
+    let first = sweep(86, 7);
+    let count = sweep(1, 2);
+    let mut options =
+        Options { seeds: first..first + count, jobs: 1, scenario, size, check_determinism, most_failures: 1 };
+    assert_eq!(swarm(&options, |_| {}).stats.runs, count);
+
+    options.seeds.end = first + 2;
     assert_eq!(swarm_until(&options, |stats| stats.operations() > 0, |_| {}).stats.runs, 1);
 }
 

@@ -56,7 +56,7 @@ type LastErrors = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 ///     Ok(())
 /// }
 ///
-/// lictor_sim::Test::servers(3).seeds(0..2).run(|sim| {
+/// lictor_sim::Test::servers(1).seeds(0..2).run(|sim| {
 ///     sim.guests("greeter", 2, greeter);
 ///     sim.never_decreases("greetings");
 /// });

@@ -10,6 +10,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use lictor_sim::guest::Guest;
 use lictor_sim::{Sim, Test};
+use lictor_tests::sweep;
 use madsim::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -41,8 +42,9 @@ fn plain_hyper_reaches_the_agent_and_is_deterministic() {
         sim.guests_with("app", 1, plain_hyper);
         sim.keeps_changing("time");
     };
-    let test = Test::servers(3).fault_phase(Duration::from_secs(20)).recovery_phase(Duration::from_secs(20));
-    test.seeds(0..2).check_determinism().try_run(setup).unwrap();
+    let phase = Duration::from_secs(sweep(8, 20));
+    let test = Test::servers(sweep(1, 3)).fault_phase(phase).recovery_phase(phase);
+    test.seeds(0..sweep(1, 2)).check_determinism().try_run(setup).unwrap();
 }
 
 #[test]

@@ -24,7 +24,9 @@ fn fenced(sim: &mut Sim) {
 
 #[test]
 fn seeds_find_the_write_after_a_lost_lock() {
-    for test in on_each_runtime(Test::servers(1).seeds(0..200).shrink_time(Duration::from_secs(1))) {
+    let search = Test::servers(1).seeds(0..200).shrink_time(Duration::from_secs(sweep(0, 1)));
+    // Without madsim, an earlier seed fails.
+    for test in sweep(vec![search.clone().without_madsim().jobs(1)], on_each_runtime(search)) {
         let failure = test.try_run(unfenced).unwrap_err();
         println!("{failure}");
         assert_eq!(failure.violation.rule, "guest/never-decreases/counter");
@@ -35,11 +37,11 @@ fn seeds_find_the_write_after_a_lost_lock() {
 
 #[test]
 fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
-    let pause = GuestFault::new(9_000, Target::Reader, Action::Pause, 55_000);
-    let noise = GuestFault::new(2_000, Target::Holder, Action::Pause, 200);
-    for test in on_each_runtime(Test::servers(1)) {
-        let options = lictor_sim::shrink::Options { jobs: 2, time_limit: None };
-        let plan = plan_with(70, &[noise.clone(), pause.clone()]);
+    let pause = GuestFault::new(sweep(1_000, 9_000), Target::Reader, Action::Pause, 55_000);
+    let noise = GuestFault::new(sweep(200, 2_000), Target::Holder, Action::Pause, 200);
+    for test in sweep(vec![Test::servers(1)], on_each_runtime(Test::servers(1))) {
+        let options = lictor_sim::shrink::Options { jobs: sweep(1, 2), time_limit: None };
+        let plan = plan_with(sweep(57, 70), &[noise.clone(), pause.clone()]);
         let shrunk = lictor_sim::shrink::shrink(&plan, options, |plan| test.simulation(plan, unfenced), |_, _| {});
         let plan = shrunk.expect("the plan fails").plan;
         let actions: Vec<Action> = GuestFault::of(&plan).unwrap().iter().map(|fault| fault.action).collect();
@@ -64,9 +66,8 @@ fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
 
 #[test]
 fn fenced_worker_passes_and_is_deterministic() {
-    for test in
-        on_each_runtime(Test::servers(3).seeds(0..sweep(1, 2)).fault_phase(Duration::from_secs(60)).check_determinism())
-    {
+    let test = Test::servers(sweep(1, 3)).seeds(0..sweep(1, 2)).fault_phase(Duration::from_secs(60));
+    for test in on_each_runtime(test.check_determinism()) {
         test.try_run(fenced).unwrap();
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use lictor_tests::require;
 
-use crate::{has_py_consul, source, start};
+use crate::{has_py_consul, servers, source, start};
 
 /// Checks that the faulty worker fails and the fixed worker passes. With seed 0, the first fault pauses the worker
 /// before a write. With seed 1, the first fault makes requests fail.
@@ -14,6 +14,7 @@ fn check_workers(faulty: &[&str], fixed: &[&str]) {
             "test",
             "--seeds",
             seeds,
+            servers(),
             "--duration=1s",
             "--no-shrink",
             "--acts=^acting",

@@ -13,7 +13,7 @@ mod serve;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use lictor_tests::require;
+use lictor_tests::{require, sweep};
 use tempfile::TempDir;
 
 /// A running command and the temporary folder that it runs in.
@@ -50,9 +50,14 @@ fn start_as(release: Option<&str>, plan: &str, arguments: &[&str]) -> Running {
     Running { child: Some(command.spawn().unwrap()), folder }
 }
 
+/// Returns the option that sets the number of servers, for a test without faults on servers.
+fn servers() -> &'static str {
+    sweep("--servers=1", "--servers=3")
+}
+
 /// Starts `lictor-sim test` with a plan that consists of `faults`.
 fn start_plan(faults: &str, arguments: &[&str]) -> Running {
-    start(&format!(r#"{{ "faults": [{faults}] }}"#), &[&["test", "--plan", "plan.json"], arguments].concat())
+    start(&format!(r#"{{ "faults": [{faults}] }}"#), &[&["test", "--plan", "plan.json", servers()], arguments].concat())
 }
 
 impl Running {

@@ -5,7 +5,7 @@ use std::process::Command;
 use lictor_tests::require_program;
 use serde_json::Value;
 
-use crate::{start, start_as, start_plan};
+use crate::{servers, start, start_as, start_plan};
 
 const MARKUP: &str = "</pre></svg><script>alert(1)</script>]]> & \"quoted\"";
 
@@ -59,7 +59,7 @@ fn renamed_fault_is_reported_as_the_variable_or_else_the_input_says() {
         start_as(
             release,
             &plan,
-            &["test", "--plan=plan.json", "--copies=1", "--json", option, "--", "sh", "-c", script],
+            &["test", "--plan=plan.json", servers(), "--copies=1", "--json", option, "--", "sh", "-c", script],
         )
     };
     let allowed = test(None, old, "--allow=gave-up:cut-off");
@@ -86,7 +86,7 @@ fn each_distinct_failure_has_a_plan_and_the_folder_replays_them() {
     }
     let folder = tempfile::tempdir().unwrap();
     let test = |options: &[&str]| {
-        let program = ["--copies=1", "--json", "--", "sh", "-c", FRAGILE];
+        let program = [servers(), "--copies=1", "--json", "--", "sh", "-c", FRAGILE];
         let done = start("", &[&["test"], options, &[folder.path().to_str().unwrap()], &program].concat()).finish();
         let json: Value = serde_json::from_str(&done.expect(1, "gave-up").out).unwrap();
         let mut faults: Vec<String> =
@@ -95,7 +95,7 @@ fn each_distinct_failure_has_a_plan_and_the_folder_replays_them() {
         faults
     };
     let options = ["test", "--seeds=0..3", "--faults=reset,rate-limit", "--keep-going", "--no-shrink", "--copies=1"];
-    let as_text = start("", &[&options[..], &["--", "sh", "-c", FRAGILE]].concat());
+    let as_text = start("", &[&options[..], &[servers(), "--", "sh", "-c", FRAGILE]].concat());
     assert_eq!(
         test(&["--seeds=0..3", "--faults=reset,rate-limit", "--keep-going", "--no-shrink", "--output"]),
         ["rate-limit", "reset"]
