@@ -7,9 +7,9 @@ use lictor_core::config::Acl;
 use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server};
 
-use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND};
 
 pub(crate) fn stream(consistency: Consistency, position: Option<Position>) -> Request {
     Request::new(Selection::new(Vec::new(), vec!["app/".into()], &[]).unwrap(), position, consistency)
@@ -117,7 +117,7 @@ fn cursor_of_a_rebuilt_cluster_resets_the_stream() {
 
 #[test]
 fn cursor_survives_elections_and_snapshots() {
-    let mut cluster = Cluster::servers_with(10, 3, |config| config.snapshots.entries = 4);
+    let mut cluster = servers_with(10, 3, |config| config.snapshots.entries = 4);
     cluster.run(SECOND * 5);
     let mut stream = stream(Consistency::Default, None);
     next(&mut cluster, 1, &mut stream);
@@ -132,7 +132,7 @@ fn cursor_survives_elections_and_snapshots() {
 
 #[test]
 fn streams_are_refused_until_the_last_server_is_upgraded() {
-    let mut cluster = Cluster::servers_with(6, 3, |config| config.protocol = Protocol::V9);
+    let mut cluster = servers_with(6, 3, |config| config.protocol = Protocol::V9);
     cluster.start(client(4));
     cluster.join(4, 1);
     for upgraded in 1..=3 {
@@ -154,7 +154,7 @@ fn streams_are_refused_until_the_last_server_is_upgraded() {
 fn expiry_of_its_token_ends_a_blocked_stream() {
     const SECRET: &str = "5d1f3a52-7c0e-4b7a-9a43-0e6f2b8c9d11";
     let acl = Acl { datacenter: Some("dc1".to_owned()), master_token: Some("root".to_owned()), ..Acl::default() };
-    let mut cluster = Cluster::servers_with(7, 3, |config| config.acl = acl.clone());
+    let mut cluster = servers_with(7, 3, |config| config.acl = acl.clone());
     cluster.run(SECOND * 5);
     let token = TokenSpec { secret: SECRET.to_owned(), ttl: Some(SECOND * 60), ..TokenSpec::default() };
     cluster.ask_as(1, "root", acl::Request::Change(Box::new(Change::CreateToken(token)))).unwrap();

@@ -6,6 +6,7 @@ mod changes;
 mod exec;
 mod hostile_peers;
 mod pool;
+mod quiet;
 mod registrations;
 mod servers;
 mod support;

@@ -18,9 +18,11 @@ use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::Duration;
 use lictor_core::wire::cluster_tag;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, client, expecting_server, gossip_address, peer_id, server};
+use lictor_sim::cluster::{address, gossip_address, peer_id, server};
+use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, get, three_servers, value};
+use crate::quiet::{client, expecting_server, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND, get, value};
 
 const OLD: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 const NEW: &str = "3lg9DxVfKNzI8O+IQ5Ek+Q==";
@@ -96,7 +98,7 @@ fn key_rotation_succeeds_despite_packet_loss() {
         let (wan, lan) = cluster.operate(1, Request::List);
         assert_eq!((wan.keys, lan.keys), (keys(&[(new, 1)]), keys(&[(new, 5)])));
     }
-    cluster.run(SECOND * 60);
+    cluster.run(SECOND * sweep(20, 60));
     assert_eq!(cluster.failures(), 0, "{:#?}", cluster.notices());
 }
 

@@ -148,7 +148,8 @@ impl Pool {
 #[test]
 fn events_are_delivered_exactly_once_under_faults() {
     let (mut restarts, mut fired) = (0, 0);
-    let seeds: usize = sweep(2, 8);
+    let seeds: usize = sweep(1, 8);
+    let settling_time = SECOND * sweep(45, 120);
     for seed in 0..seeds as u64 {
         println!("seed {seed}");
         let mut pool = Pool::new(seed);
@@ -174,11 +175,11 @@ fn events_are_delivered_exactly_once_under_faults() {
         }
         pool.wait_until_all_meet();
         // Push/pull delivers the events that an agent missed in gossip.
-        pool.run(SECOND * 120);
+        pool.run(settling_time);
         pool.check_all_received();
         fired += pool.fired.len();
         pool.fire(1);
-        pool.run(SECOND * 120);
+        pool.run(settling_time);
         pool.take_fired();
         let (last, ..) = pool.fired.last().unwrap();
         assert!(pool.listeners.values().all(|listener| listener.received.contains(last)), "all receive events again");

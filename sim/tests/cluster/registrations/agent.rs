@@ -7,8 +7,9 @@ use lictor_core::id::Index;
 use lictor_core::io::{CheckResult, Input};
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, initial_servers};
+use lictor_sim::cluster::initial_servers;
 
+use crate::quiet::client;
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 /// Starts a single server and runs until it is the leader.

@@ -7,9 +7,10 @@ use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::config::{Acl, Config, DefaultPolicy};
 use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, initial_servers};
+use lictor_sim::cluster::initial_servers;
 
 use super::{service, ttl};
+use crate::quiet::client;
 use crate::support::SECOND;
 
 pub(super) const ROOT: &str = "root";

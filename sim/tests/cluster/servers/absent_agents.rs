@@ -6,12 +6,13 @@ use lictor_core::api::{Response, operator, session};
 use lictor_core::config::Config;
 use lictor_core::id::SessionId;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, peer_id};
+use lictor_sim::cluster::peer_id;
 use lictor_tests::sweep;
 use uuid::Uuid;
 
 use super::restores::{restore, save};
-use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+use crate::quiet::{client, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND};
 
 /// Creates a default session as soon as the agent can.
 fn create_session(cluster: &mut Cluster, host: u64) -> SessionId {
@@ -61,7 +62,8 @@ fn status_at(cluster: &mut Cluster, host: u64) -> Option<MemberStatus> {
 
 #[test]
 fn replacement_ends_only_the_sessions_that_depend_on_the_old_agent() {
-    for seed in 0..sweep(8, 24) {
+    // The three low bits of the seed select the variant. The short form has each bit set once and clear once.
+    for seed in sweep(vec![2, 5], (0..24).collect()) {
         let (mut cluster, old) = with_holder(seed);
         let unbound = session::NewSession { checks: Some(Vec::new()), ..session::NewSession::default() };
         let Ok(Response::SessionCreated(unbound)) = cluster.ask(9, session::Request::Create(unbound)) else {
@@ -87,7 +89,7 @@ fn replacement_ends_only_the_sessions_that_depend_on_the_old_agent() {
 
 #[test]
 fn newcomer_that_reaches_only_followers_ends_the_old_sessions() {
-    for seed in 0..sweep(4, 12) {
+    for seed in 0..sweep(1, 12) {
         let (mut cluster, old) = with_holder(seed);
         let leader = cluster.leader().unwrap();
         cluster.wipe(9);
@@ -178,7 +180,7 @@ fn duplicate_that_cannot_reach_the_holder_ends_no_session() {
 
 #[test]
 fn duplicate_that_restarted_servers_meet_first_ends_no_session() {
-    for seed in 0..sweep(3, 12) {
+    for seed in 0..sweep(1, 12) {
         let (mut cluster, id) = with_holder(seed);
         (1..=3).for_each(|host| cluster.power_off(host));
         cluster.isolate(9);

@@ -16,9 +16,11 @@ use lictor_core::io::Notice;
 use lictor_core::registrations::RegistrationEvent;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, initial_servers};
+use lictor_sim::cluster::initial_servers;
+use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers, value};
+use crate::quiet::{client, servers_with, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND, get, put, value};
 
 /// The host of the client agent.
 const ME: u64 = 9;
@@ -37,7 +39,7 @@ fn strict() -> Config {
 fn strict_cluster(seed: u64, change: impl Fn(&mut Config)) -> Cluster {
     let mut acl = strict();
     change(&mut acl);
-    let mut cluster = Cluster::servers_with(seed, 3, |config| config.acl = acl.clone());
+    let mut cluster = servers_with(seed, 3, |config| config.acl = acl.clone());
     assert!(matches!(cluster.ask_as(1, ROOT, Acl::List { read: read() }), Ok(Response::Tokens(_))));
     cluster
 }
@@ -64,7 +66,10 @@ fn leader_is_reported_only_after_its_tokens_and_node_exist() {
     }
     let stale = ReadOptions { consistency: Consistency::Stale, ..read() };
     let mut asked = Vec::new();
-    for _ in 0..1500 {
+    // The short form makes calls only in the 200 ms that follow the election.
+    let election_limit = sweep(SECOND * 3, Duration::ZERO);
+    cluster.run_until(election_limit, |cluster| cluster.leader().is_some());
+    for _ in 0..sweep(100, 1500) {
         cluster.run(Duration::from_millis(2));
         let filter = catalog::Filter::default();
         for n in 1..=3 {
@@ -316,7 +321,7 @@ fn remote_acl_datacenter_applies_the_down_policy() {
         (DownPolicy::ExtendCache, Err(Error::PermissionDenied)),
     ] {
         let elsewhere = Config { datacenter: Some("elsewhere".to_owned()), when_down, ..strict() };
-        let mut cluster = Cluster::servers_with(6, 3, |config| config.acl = elsewhere.clone());
+        let mut cluster = servers_with(6, 3, |config| config.acl = elsewhere.clone());
         for at in [cluster.leader().unwrap(), cluster.follower()] {
             for token in ["", ROOT] {
                 assert_eq!(cluster.ask_as(at, token, put("a", "1")), written, "{when_down:?}");
@@ -453,7 +458,8 @@ fn service_is_synced_with_its_own_token_or_the_agent_token() {
     cluster.clear_notices();
     assert_eq!(cluster.ask(ME, service("other", "")), DONE);
     assert_eq!(cluster.ask_as(ME, "nosuch", service("by-app-3", "")), DONE);
-    cluster.run(SECOND * 120);
+    let minutes: u8 = sweep(1, 2);
+    cluster.run(Duration::from_mins(minutes.into()));
     let found = ["by-agent", "by-app", "by-app-2", "other", "by-app-3"].map(|name| registered(&mut cluster, name));
     assert_eq!(found, [1, 1, 1, 0, 0]);
     let refused: Vec<&Error> = (cluster.notices().iter())
@@ -465,7 +471,7 @@ fn service_is_synced_with_its_own_token_or_the_agent_token() {
     let names_rule =
         |error: &&Error| matches!(error, Error::Lacks { rule, .. } if rule.starts_with(r#"service "other""#));
     assert!(refused.iter().any(names_rule) && refused.contains(&&Error::UnknownToken), "{refused:?}");
-    assert!(refused.len() <= 10, "it is not tried all the time: {}", refused.len());
+    assert!(refused.len() <= 5 * usize::from(minutes), "it is not tried all the time: {}", refused.len());
 
     // The tokens of registrations survive a restart.
     set(&mut cluster, "app", r#"service "" { policy = "read" }"#);
@@ -475,7 +481,7 @@ fn service_is_synced_with_its_own_token_or_the_agent_token() {
     let gone = Node { name: "n9".to_owned(), ..Node::default() }.name;
     let deregistration = catalog::Deregistration { node: gone, ..catalog::Deregistration::default() };
     assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Deregister(deregistration)), DONE);
-    cluster.run(SECOND * 200);
+    cluster.run(SECOND * sweep(20, 200));
     let found = ["by-agent", "by-app", "by-app-2", "other"].map(|name| registered(&mut cluster, name));
     assert_eq!(found, [1, 0, 0, 1], "what was registered with a token of its own is told with that");
 }

@@ -11,7 +11,8 @@ use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_tests::sweep;
 
-use crate::support::{SECOND, three_servers};
+use crate::quiet::three_servers;
+use crate::support::SECOND;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const RETAIN: usize = 2;
@@ -116,9 +117,10 @@ fn gaps(times: &[Duration]) -> Vec<u64> {
 
 #[test]
 fn backups_keep_their_schedule_through_restarts_and_leader_changes() {
+    let rounds: usize = sweep(7, 12);
     for seed in 0..sweep(1, 2) {
         let mut servers = Servers::start(seed);
-        for round in 0..12 {
+        for round in 0..rounds {
             servers.run(23);
             match servers.cluster.leader() {
                 Some(leader) if round % 5 != 4 => servers.restart(leader),
@@ -126,28 +128,32 @@ fn backups_keep_their_schedule_through_restarts_and_leader_changes() {
             }
         }
         let gaps = gaps(&servers.saved);
-        assert!(gaps.len() >= 3 && gaps.iter().all(|gap| (60..=80).contains(gap)), "seed {seed}: {gaps:?}");
+        assert!(
+            gaps.len() >= rounds.div_ceil(4) && gaps.iter().all(|gap| (60..=80).contains(gap)),
+            "seed {seed}: {gaps:?}"
+        );
     }
 }
 
 #[test]
 fn failed_backup_is_retried_and_reported_until_one_succeeds() {
     let mut servers = Servers::start(1);
-    servers.run(150);
+    let intervals = sweep(0, 2);
+    servers.run(30 + INTERVAL.as_secs() * intervals);
     servers.is_full = true;
-    servers.run(250);
+    servers.run(sweep(190, 250));
     assert_eq!(gaps(&servers.failed)[..4], [10, 20, 40, 60]);
     let follower = servers.cluster.follower();
     assert!(matches!(&servers.failures_at(follower)[..], [cause] if cause.starts_with("no space left")));
     servers.is_full = false;
     servers.run(65);
-    assert_eq!((servers.saved.len(), servers.failures_at(follower)), (4, Vec::new()));
+    assert_eq!((servers.saved.len() as u64, servers.failures_at(follower)), (intervals + 2, Vec::new()));
 }
 
 #[test]
 fn clock_that_is_set_back_neither_stops_backups_nor_deletes_the_newest() {
     let mut servers = Servers::start(2);
-    servers.run(150);
+    servers.run(sweep(90, 150));
     servers.time_of_day -= Duration::from_hours(24);
     servers.saved.clear();
     servers.run(150);

@@ -6,9 +6,11 @@ use lictor_core::identity::NotReady;
 use lictor_core::protocol::Protocol;
 use lictor_core::status::{Kind, Level};
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, client, expecting_server, gossip_address, initial_servers, peer_id};
+use lictor_sim::cluster::{address, gossip_address, initial_servers, peer_id};
+use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, SECOND, run_inspected, three_servers, warnings};
+use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::support::{ClusterExt as _, SECOND, run_inspected, warnings};
 
 const HEALTHY: u64 = 6;
 const DYING: u64 = 7;
@@ -38,7 +40,8 @@ fn readiness(cluster: &Cluster, host: u64) -> Result<(), NotReady> {
 #[test]
 fn dead_node_fails_while_any_voter_has_gossip() {
     // The deaf servers are counted from the leader.
-    for (deaf, transfers) in [(&[0][..], 1), (&[1], 0), (&[0, 1], 1), (&[1, 2], 0)] {
+    let cases = [(&[0][..], 1), (&[1], 0), (&[0, 1], 1), (&[1, 2], 0)];
+    for &(deaf, transfers) in sweep(&cases[..2], &cases[..]) {
         let mut cluster = with_clients();
         let leader = cluster.leader().unwrap();
         let before = term(&cluster);
@@ -98,7 +101,7 @@ fn leader_that_restarted_deaf_hands_over() {
 
 #[test]
 fn deaf_leader_hands_over_to_an_older_server_once() {
-    let mut cluster = Cluster::servers_with(1, 3, |config| {
+    let mut cluster = servers_with(1, 3, |config| {
         if config.id != peer_id(1) {
             config.protocol = Protocol::V12;
         }

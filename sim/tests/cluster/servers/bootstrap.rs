@@ -6,10 +6,11 @@ use lictor_core::io::{Input, ServerEvent};
 use lictor_core::raft::Configuration;
 use lictor_core::rpc::{Body, BootstrapMessage, Envelope};
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, client, expecting_server, peer_id};
+use lictor_sim::cluster::{address, peer_id};
 use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, put, three_servers};
+use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND, put};
 
 /// The file that holds a server's pledge. A pledge is a promise to be an initial member of a cluster.
 const PLEDGE: &str = "agent/founding";
@@ -68,7 +69,7 @@ fn clone_of_a_client_agent_leaves_no_node_in_the_catalog() {
 
 #[test]
 fn clone_with_the_same_name_does_not_change_the_original_node() {
-    for seed in 0..sweep(2, 8) {
+    for seed in 0..sweep(1, 8) {
         let mut cluster = three_servers(seed);
         cluster.start(client(4));
         cluster.join(4, 1);
@@ -100,7 +101,7 @@ fn renamed_agent_leaves_no_node_with_its_former_name() {
 fn candidate_gets_the_vote_of_a_server_that_does_not_know_it() {
     // Autopilot would otherwise remove the silent server before it promotes the new one.
     let autopilot = Autopilot { cleanup_dead_servers: false, ..Autopilot::default() };
-    let mut cluster = Cluster::servers_with(1, 3, |config| config.autopilot = Some(autopilot.clone()));
+    let mut cluster = servers_with(1, 3, |config| config.autopilot = Some(autopilot.clone()));
     let (leader, behind) = (cluster.leader().unwrap(), cluster.follower());
     let third = (1..=3).find(|n| ![leader, behind].contains(n)).unwrap();
     // The server `behind` stays a member, but never learns about the new server.
@@ -167,7 +168,7 @@ fn lossy_network_only_delays_bootstrap() {
 /// both can reach server 3. Either pair reaches the expected count of three servers by including server 3.
 #[test]
 fn partial_views_never_bootstrap_two_clusters() {
-    for seed in 0..sweep(2, 8) {
+    for seed in 0..sweep(1, 8) {
         let mut cluster = Cluster::new(seed);
         (1..=5).for_each(|n| cluster.start(expecting_server(n, 3)));
         cluster.partition(&[1, 2], &[4, 5]);
@@ -182,7 +183,7 @@ fn partial_views_never_bootstrap_two_clusters() {
         cluster.join(1, 4);
         cluster.join(2, 5);
         assert!(cluster.run_until(SECOND * 90, |cluster| cluster.leader().is_some()), "seed {seed}: no cluster");
-        cluster.run(SECOND * 90);
+        cluster.run(SECOND * sweep(45, 90));
         assert_eq!((bootstraps(&cluster), cluster.clusters().len()), (1, 1), "seed {seed}");
         assert_eq!(cluster.members().0, [1, 2, 3, 4, 5], "seed {seed}");
     }

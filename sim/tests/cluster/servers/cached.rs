@@ -6,12 +6,14 @@ use lictor_core::api::rate_limit::Rate;
 use lictor_core::api::{Error, ReadOptions, Reply, Response};
 use lictor_core::config::DownPolicy;
 use lictor_core::dns::{self, Caching, Kind, Lookup, Question};
+use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
+use lictor_tests::sweep;
 
 use super::guarded::{
-    CLIENT, READ_ALL, ROOT, TTL, blocking, create_query, destroy_token, execute, guarded, health_of, nodes_in,
-    register, set_token,
+    CLIENT, READ_ALL, ROOT, TTL, blocking, create_query, destroy_token, execute, guarded, guarded_servers, health_of,
+    nodes_in, register, set_token,
 };
 use crate::support::SECOND;
 
@@ -26,7 +28,15 @@ fn is_hit(reply: &Reply) -> bool {
 /// Returns a cluster with one instance of the service `db`. The cluster also has a prepared query `q` for that service,
 /// and a token `t` that may read the service.
 fn with_db(seed: u64, when_down: DownPolicy) -> Cluster {
-    let mut cluster = guarded(seed, when_down);
+    add_db(guarded(seed, when_down))
+}
+
+/// Returns the cluster of [`with_db`] for a test that isolates the client agent, where one server is enough.
+fn with_db_for_outage(seed: u64) -> Cluster {
+    add_db(guarded_servers(sweep(1, 3), Protocol::NEWEST, seed, DownPolicy::ExtendCache))
+}
+
+fn add_db(mut cluster: Cluster) -> Cluster {
     set_token(&mut cluster, "t", READ_ALL);
     register(&mut cluster, "x", "db");
     create_query(&mut cluster, "db", "");
@@ -53,7 +63,7 @@ fn cache_entry_tracks_the_catalog_and_wakes_blocked_reads() {
 #[test]
 fn cache_answers_during_an_outage_even_after_a_long_idle_period() {
     for pause in [SECOND, SECOND * 700] {
-        let mut cluster = with_db(2, DownPolicy::ExtendCache);
+        let mut cluster = with_db_for_outage(2);
         for request in [health("db"), Cached::new(execute(0))] {
             cluster.ask_as(CLIENT, "t", request).unwrap();
         }
@@ -200,8 +210,8 @@ fn known_names_resolve_within_a_second_throughout_an_outage() {
             assert!(cluster.now().since(began) < SECOND, "{name}");
         }
     };
-    for pause in [SECOND, SECOND * 700] {
-        let mut cluster = with_db(8, DownPolicy::ExtendCache);
+    for pause in sweep(vec![SECOND], vec![SECOND, SECOND * 700]) {
+        let mut cluster = with_db_for_outage(8);
         resolve(&mut cluster);
         cluster.run(pause);
         cluster.isolate(CLIENT);

@@ -1,14 +1,18 @@
 //! Tests the incidents of a fleet with hand-written plans. The simulator's rules for casualties and bystanders judge them.
 
 use lictor_sim::{Plan, Simulation};
+use lictor_tests::sweep;
 
-/// Runs three servers and the client agent n4 under these faults, and asserts that `rule` was checked without an exemption.
-fn passes(scenario: &str, duration: &str, faults: &str, rule: &str) {
+/// Runs `servers` servers and one client agent under `faults`, in which `AGENT` stands for the client agent's host.
+/// Asserts that `rule` was checked without an exemption.
+fn passes(servers: u32, scenario: &str, duration: &str, faults: &str, rule: &str) {
     // The hostile client's writes would excuse some services.
     let access = if scenario.ends_with("+acl") { r#""access": { "pause": "90s" },"# } else { "" };
+    let clients = sweep(r#"[{ "think": "5s" }]"#, "1");
+    let faults = faults.replace("AGENT", &format!("n{}", servers + 1));
     let plan = format!(
-        r#"{{ "scenario": "{scenario}", "client_agents": 1, "clients": 1, "raft_multiplier": 5,
-              "duration": "{duration}", "recovery": "2s", {access} "faults": [{faults}] }}"#
+        r#"{{ "scenario": "{scenario}", "servers": {servers}, "client_agents": 1, "clients": {clients},
+              "raft_multiplier": 5, "duration": "{duration}", "recovery": "2s", {access} "faults": [{faults}] }}"#
     );
     let report = Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")).run();
 
@@ -20,38 +24,38 @@ fn passes(scenario: &str, duration: &str, faults: &str, rule: &str) {
 
 #[test]
 fn replaced_machine_loses_its_sessions() {
-    for moves in [false, true] {
-        let faults = format!(r#"{{ "at": "10s", "successor": "n4", "for": "100ms", "moves": {moves} }}"#);
-        passes("mixed", "25s", &faults, "casualty/session-ends");
+    for moves in sweep(vec![true], vec![false, true]) {
+        let faults = format!(r#"{{ "at": "10s", "successor": "AGENT", "for": "100ms", "moves": {moves} }}"#);
+        passes(3, "mixed", "25s", &faults, "casualty/session-ends");
     }
 }
 
 #[test]
 fn machine_that_stays_down_after_a_blackout_fails() {
-    passes("mixed", "63s", r#"{ "at": "10s", "blackout": "n4", "for": "53s" }"#, "casualty/node-fails");
+    passes(sweep(1, 3), "mixed", "63s", r#"{ "at": "10s", "blackout": "AGENT", "for": "53s" }"#, "casualty/node-fails");
 }
 
 #[test]
 fn machine_that_boots_late_after_a_blackout_loses_nothing() {
-    passes("mixed", "50s", r#"{ "at": "10s", "blackout": "n4", "for": "30s" }"#, "bystander/late-boot");
+    passes(sweep(1, 3), "mixed", "50s", r#"{ "at": "10s", "blackout": "AGENT", "for": "30s" }"#, "bystander/late-boot");
 }
 
 #[test]
 fn dead_machine_fails_although_the_leader_is_deaf() {
     let faults = r#"{ "at": "10s", "blocked_port": "leader", "for": "53s" },
-                    { "at": "12s", "power_cut": "n4", "for": "51s" }"#;
-    passes("mixed", "63s", faults, "casualty/node-fails");
+                    { "at": "12s", "power_cut": "AGENT", "for": "51s" }"#;
+    passes(3, "mixed", "63s", faults, "casualty/node-fails");
 }
 
 #[test]
 fn service_with_a_deleted_token_leaves_discovery_and_returns() {
-    let faults = r#"{ "at": "46s", "rotated_token": true, "for": "15s" }, { "at": "48s", "dead_service": "n4" }"#;
-    passes("mixed+acl", "61s", faults, "casualty/service-leaves");
+    let faults = r#"{ "at": "46s", "rotated_token": true, "for": "15s" }, { "at": "48s", "dead_service": "AGENT" }"#;
+    passes(sweep(1, 3), "mixed+acl", "61s", faults, "casualty/service-leaves");
 }
 
 #[test]
 fn status_names_a_client_agent_behind_a_blocked_server_port() {
-    let faults = r#"{ "at": "10s", "blocked_port": "n4", "port": "server", "for": "66s" },
-                    { "at": "11s", "dead_service": "n4", "for": "65s" }"#;
-    passes("mixed", "76s", faults, "casualty/agent-named");
+    let faults = r#"{ "at": "10s", "blocked_port": "AGENT", "port": "server", "for": "66s" },
+                    { "at": "11s", "dead_service": "AGENT", "for": "65s" }"#;
+    passes(sweep(1, 3), "mixed", "76s", faults, "casualty/agent-named");
 }

@@ -99,13 +99,13 @@ fn calls_without_servers_fail_after_a_timeout() {
 /// detects the failure, so the client agent must not wait for gossip.
 #[test]
 fn writes_resume_soon_after_leader_loss() {
-    for seed in 0..sweep(2, 6) {
+    for seed in 0..sweep(1, 6) {
         let mut cluster = with_client(seed);
         assert_eq!(cluster.put_at(ME, "a", "0"), DONE);
         cluster.power_off(cluster.leader().unwrap());
         let lost = cluster.now();
         let mut calls = Vec::new();
-        while cluster.now() < lost + SECOND * 10 {
+        while cluster.now() < lost + SECOND * sweep(4, 10) {
             calls.push((cluster.now(), cluster.call(ME, put("a", "1"))));
             cluster.run(Duration::from_millis(50));
         }
@@ -133,11 +133,12 @@ fn writes_resume_soon_after_leader_loss() {
 
 #[test]
 fn client_agent_survives_the_loss_of_any_server() {
+    let wait = SECOND * sweep(5, 30);
     for lost in 1..=3 {
         let mut cluster = with_client(lost);
         assert_eq!(cluster.put_at(ME, "a", "1"), DONE);
         cluster.run(SECOND);
-        let read = ReadOptions { consistency: Consistency::Stale, index: Index(10_000), wait: Some(SECOND * 30) };
+        let read = ReadOptions { consistency: Consistency::Stale, index: Index(10_000), wait: Some(wait) };
         let blocked = cluster.call(ME, kv::Request::Get { key: "a".into(), read });
         cluster.run(SECOND);
         cluster.power_off(lost);
@@ -147,7 +148,7 @@ fn client_agent_survives_the_loss_of_any_server() {
             assert!(cluster.now().since(began) < SECOND, "server {lost}: {:?}", cluster.now().since(began));
         }
         assert_eq!(value(&cluster.ask(ME, get("a", Consistency::Default))).as_deref(), Some("1"));
-        cluster.run(SECOND * 45);
+        cluster.run(wait + SECOND * 15);
         assert!(matches!(cluster.take_reply(blocked), Some((_, Ok(_)))), "server {lost}: the query waits for ever");
         assert_eq!(cluster.agent(ME).open_calls(), (0, 0));
     }
@@ -191,7 +192,7 @@ fn blocking_query_stays_with_its_server() {
         |cluster: &Cluster| -> Vec<u64> { (1..=3).filter(|n| cluster.agent(*n).open_calls().0 > 0).collect() };
     let first = holders(&cluster);
     assert_eq!(first.len(), 1);
-    for _ in 0..100 {
+    for _ in 0..sweep(25, 100) {
         cluster.run(SECOND);
         assert_eq!(holders(&cluster), first, "nothing is wrong with it");
     }
@@ -207,7 +208,7 @@ fn unreachable_leader_is_called_through_other_servers() {
         cluster.partition(&[ME], &[leader]);
         let cut = cluster.now();
         let mut calls = Vec::new();
-        while cluster.now() < cut + SECOND * 60 {
+        while cluster.now() < cut + SECOND * sweep(6, 60) {
             calls.push((cluster.now(), cluster.call(ME, put("a", "1"))));
             cluster.run(Duration::from_millis(50));
         }

@@ -6,10 +6,11 @@ use lictor_core::api::{Consistency, Error, Reply, Response};
 use lictor_core::error::CommitFailure;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, peer_id};
+use lictor_sim::cluster::peer_id;
 use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers, value};
+use crate::quiet::{client, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND, get, put, value};
 
 const CLIENT: u64 = 4;
 

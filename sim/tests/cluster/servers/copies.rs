@@ -8,11 +8,12 @@ use lictor_core::config::DownPolicy;
 use lictor_core::id::{CallId, Index};
 use lictor_core::rpc::{Body, ForwardOutcome};
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, peer_id};
+use lictor_sim::cluster::peer_id;
 
 use super::guarded::{
     CLIENT, READ_ALL, ROOT, blocking, destroy_token, guarded, health_of, instance, nodes_in, register, set_token,
 };
+use crate::quiet::client;
 use crate::support::{SECOND, put};
 
 /// Returns a cluster whose client agent has a copy of 30 instances of `db` for the token `t`, and the copy's index.

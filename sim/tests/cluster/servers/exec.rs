@@ -12,9 +12,9 @@ use lictor_core::id::RunId;
 use lictor_core::io::Input;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::client;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+use crate::quiet::{client, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND};
 
 const ME: u64 = 9;
 const OTHER: u64 = 8;

@@ -11,8 +11,8 @@ use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::client;
 
+use crate::quiet::{client, servers_with};
 use crate::support::SECOND;
 
 /// The host of the client agent.
@@ -28,6 +28,11 @@ pub(super) fn guarded(seed: u64, when_down: DownPolicy) -> Cluster {
 
 /// Starts the cluster of [`guarded`] with agents that support no later protocol than `protocol`.
 pub(super) fn guarded_at(protocol: Protocol, seed: u64, when_down: DownPolicy) -> Cluster {
+    guarded_servers(3, protocol, seed, when_down)
+}
+
+/// Starts the cluster of [`guarded_at`] with `count` servers.
+pub(super) fn guarded_servers(count: u32, protocol: Protocol, seed: u64, when_down: DownPolicy) -> Cluster {
     let acl = config::Acl {
         datacenter: Some("dc1".to_owned()),
         by_default: DefaultPolicy::Deny,
@@ -40,7 +45,7 @@ pub(super) fn guarded_at(protocol: Protocol, seed: u64, when_down: DownPolicy) -
         ttl: Some(TTL),
         ..config::Acl::default()
     };
-    let mut cluster = Cluster::servers_with(seed, 3, |config| {
+    let mut cluster = servers_with(seed, count, |config| {
         config.acl = acl.clone();
         config.protocol = protocol;
     });

@@ -10,10 +10,10 @@ use lictor_core::error::Busy;
 use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server};
 
 use super::guarded::{CLIENT, ROOT, guarded};
-use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers};
+use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND, get, put};
 
 /// Applies `change` to the rate limits of the agents on `hosts`, and reloads these agents.
 fn set_rates(cluster: &mut Cluster, hosts: &[u64], change: impl Fn(&mut RateLimits)) {
@@ -107,7 +107,7 @@ fn get_or_empty_enters_the_log_only_after_the_upgrade() {
     };
     let request = |ops| txn::Request { ops, read: ReadOptions::default() };
     let mixed = || request(vec![op(Verb::GetOrEmpty), op(Verb::Set)]);
-    let mut cluster = Cluster::servers_with(5, 3, |config| config.protocol = Protocol::V9);
+    let mut cluster = servers_with(5, 3, |config| config.protocol = Protocol::V9);
     for host in [1, 2] {
         cluster.start(expecting_server(host, 3));
         cluster.run(SECOND * 5);

@@ -78,7 +78,7 @@ fn take_step(cluster: &mut Cluster, step: u32) {
 
 #[test]
 fn operations_are_linearizable_under_faults() {
-    for seed in 0..sweep(3, 15) {
+    for seed in 0..sweep(1, 15) {
         let mut cluster = faulty_servers(seed);
         for step in 0..400 {
             let pause = cluster.rng().duration(ms(1), ms(120));

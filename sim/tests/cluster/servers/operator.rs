@@ -10,8 +10,10 @@ use lictor_core::snapshot::{Decoder, Encoder, Snapshot};
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, initial_servers, peer_id, server};
+use lictor_tests::sweep;
 use uuid::Uuid;
 
+use crate::quiet::reduce_heartbeats;
 use crate::support::{ClusterExt as _, DONE, SECOND, put};
 
 /// Configures a server to take snapshots often and to send them in many small chunks.
@@ -23,7 +25,10 @@ fn small_snapshots(config: Config) -> Config {
 /// Starts servers and runs until they have a leader.
 fn start_cluster(servers: u64) -> Cluster {
     let mut cluster = Cluster::new(1);
-    initial_servers(servers).into_iter().for_each(|config| cluster.start(small_snapshots(config)));
+    for mut config in initial_servers(servers) {
+        reduce_heartbeats(&mut config);
+        cluster.start(small_snapshots(config));
+    }
     cluster.run(SECOND * 5);
     cluster
 }
@@ -267,7 +272,7 @@ fn stopping_leader_transfers_leadership_without_failing_writes() {
     let mut cluster = start_cluster(3);
     let (leader, asked) = (cluster.leader().unwrap(), cluster.follower());
     let mut writes = Vec::new();
-    for step in 0..200 {
+    for step in 0..sweep(80, 200) {
         if step == 50 {
             assert_eq!(cluster.ask(leader, agent::Request::StepDown), DONE);
             assert!(cluster.leader().is_some_and(|other| other != leader));

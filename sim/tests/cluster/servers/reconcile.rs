@@ -9,10 +9,11 @@ use lictor_core::gossip::{Member, Status};
 use lictor_core::io::ServerEvent;
 use lictor_core::rng::Rng;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server, gossip_address, peer_id};
+use lictor_sim::cluster::{gossip_address, peer_id};
 use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+use crate::quiet::{client, expecting_server, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND};
 
 fn nodes(servers: &[u64], clients: &[u64]) -> BTreeMap<String, (String, bool)> {
     let node = |n: &u64, serves| (format!("n{n}"), ("passing".to_owned(), serves));
@@ -208,7 +209,7 @@ fn catalog_converges_and_then_stops_changing() {
             cluster.start(client(n));
             cluster.join(n, 1 + rng.below(3));
         }
-        for _ in 0..12 {
+        for _ in 0..sweep(6, 12) {
             cluster.run(rng.duration(SECOND / 10, SECOND * 8));
             let n = 10 + rng.below(4);
             match rng.below(4) {
@@ -224,7 +225,7 @@ fn catalog_converges_and_then_stops_changing() {
             }
         }
         cluster.heal();
-        cluster.run(SECOND * 120);
+        cluster.run(SECOND * sweep(60, 120));
         let leader = cluster.leader().expect("there is a leader");
         let pool = cluster.agent(leader).gossip().members().filter(|member| member.status() != Status::Left);
         let want: BTreeMap<String, (String, bool)> = pool
@@ -235,7 +236,7 @@ fn catalog_converges_and_then_stops_changing() {
             .collect();
         assert_eq!(cluster.catalog(), want, "seed {seed}");
         let index = cluster.last_index();
-        cluster.run(SECOND * 130);
+        cluster.run(SECOND * sweep(65, 130));
         assert!(cluster.log_after(index).is_empty(), "seed {seed}: {:?}", cluster.log_after(index));
     }
 }
@@ -262,7 +263,7 @@ fn departed_node_does_not_affect_one_whose_name_differs_in_case() {
         cluster.start(Config { name: "web".into(), ..client(9) });
         cluster.join(9, 1);
         cluster.run(SECOND * 3);
-        for _ in 0..200 {
+        for _ in 0..sweep(65, 200) {
             let nodes = cluster.catalog();
             assert_eq!(nodes.len(), 4, "{nodes:?}");
             assert_eq!(nodes["web"].0, "passing", "it is there, even if another has left: {leaves}");

@@ -13,7 +13,8 @@ use lictor_core::time::Instant;
 use lictor_sim::Cluster;
 
 use super::guarded::{CLIENT, ROOT, guarded};
-use crate::support::{DONE, SECOND, get, put, three_servers};
+use crate::quiet::three_servers;
+use crate::support::{DONE, SECOND, get, put};
 
 /// Applies `change` to a configuration and reloads the agent with it.
 fn reload(cluster: &mut Cluster, n: u64, config: &mut Config, change: impl FnOnce(&mut Config)) -> Response {

@@ -6,10 +6,10 @@ use lictor_core::config::Config;
 use lictor_core::gossip::Status;
 use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server};
 use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND};
 
 /// Starts and joins servers with these values of `bootstrap_expect`. The server `old` runs the previous release.
 fn expecting(values: &[u32], old: Option<u64>) -> Cluster {
@@ -26,7 +26,7 @@ fn expecting(values: &[u32], old: Option<u64>) -> Cluster {
 /// Returns a cluster with the voters 1 to `count`, and as many non-voters that autopilot would not promote for an hour.
 fn with_non_voters(seed: u64, count: u32) -> Cluster {
     let autopilot = Autopilot { server_stabilization_time: SECOND * 3_600, ..Autopilot::default() };
-    let mut cluster = Cluster::servers_with(seed, count, |config| config.autopilot = Some(autopilot.clone()));
+    let mut cluster = servers_with(seed, count, |config| config.autopilot = Some(autopilot.clone()));
     for n in (count + 1..=count * 2).map(u64::from) {
         cluster.start(expecting_server(n, 0));
         cluster.join(n, 1);
@@ -92,7 +92,7 @@ fn passive_leader_removes_spare_dead_voters() {
 #[test]
 fn voters_that_leave_together_or_in_turn_promote_a_successor() {
     for seed in 0..sweep(1, 6) {
-        for pause in [0, 1, 12, 40].map(|tenths| SECOND * tenths / 10) {
+        for pause in sweep(vec![0, 12], vec![0, 1, 12, 40]).into_iter().map(|tenths| SECOND * tenths / 10) {
             let mut cluster = with_non_voters(seed, 3);
             for n in 1..=3 {
                 cluster.call(1 + (n + seed) % 3, Request::Leave);
@@ -135,7 +135,7 @@ fn ephemeral_agent_is_removed_after_its_timeout_and_returns_by_itself() {
     assert!(!cluster.run_until(SECOND * 9, |cluster| !cluster.catalog().contains_key("n9")));
     assert!(cluster.run_until(SECOND * 5, is_removed));
 
-    cluster.run(SECOND * 90);
+    cluster.run(SECOND * sweep(30, 90));
     cluster.heal();
     assert!(cluster.run_until(SECOND * 45, |cluster| {
         cluster.catalog().get("n9").is_some_and(|node| node.0 == "passing")
@@ -170,5 +170,5 @@ fn agent_that_was_down_during_a_removal_forgets_the_member_too() {
 fn leader_without_gossip_removes_no_ephemeral_agent() {
     let mut cluster = with_ephemeral_agent();
     (1..=3).for_each(|n| cluster.drop_gossip(n));
-    assert!(!cluster.run_until(SECOND * 300, |cluster| cluster.agent(1).store().node("n9").is_none()));
+    assert!(!cluster.run_until(SECOND * sweep(60, 300), |cluster| cluster.agent(1).store().node("n9").is_none()));
 }

@@ -7,9 +7,9 @@ use lictor_core::api::{Error, ReadOptions, Reply, Response, catalog, kv};
 use lictor_core::id::{Index, SessionId};
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::client;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, put, three_servers};
+use crate::quiet::{client, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND, put};
 
 /// Returns the definition of a session with a TTL of ten seconds and no checks.
 fn wanted(lock_delay: Duration) -> NewSession {

@@ -12,10 +12,11 @@ use lictor_core::protocol::Protocol;
 use lictor_core::store::Store;
 use lictor_core::store::image::Encoder;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server, peer_id};
+use lictor_sim::cluster::peer_id;
 use uuid::Uuid;
 
-use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::support::{ClusterExt as _, DONE, SECOND};
 
 fn earlier(mut config: Config) -> Config {
     config.protocol = Protocol::V7;
@@ -40,7 +41,7 @@ fn by_rack() -> Request {
 
 #[test]
 fn upgrading_the_last_server_activates_the_new_version() {
-    let mut cluster = Cluster::servers_with(1, 3, |config| config.protocol = Protocol::V7);
+    let mut cluster = servers_with(1, 3, |config| config.protocol = Protocol::V7);
     for n in [1, 2] {
         upgrade(&mut cluster, n);
         cluster.run(SECOND * 5);
@@ -63,7 +64,7 @@ fn upgrading_the_last_server_activates_the_new_version() {
 
 #[test]
 fn missing_server_blocks_the_upgrade_until_it_is_removed() {
-    let mut cluster = Cluster::servers_with(2, 3, |config| config.protocol = Protocol::V7);
+    let mut cluster = servers_with(2, 3, |config| config.protocol = Protocol::V7);
     cluster.power_off(3);
     for n in [1, 2] {
         upgrade(&mut cluster, n);
@@ -135,7 +136,7 @@ fn restore_rejects_a_newer_archive_and_never_changes_the_active_version() {
             .find(Result::is_err)
             .unwrap_or(DONE)
     };
-    let mut cluster = Cluster::servers_with(4, 3, |config| config.protocol = Protocol::V7);
+    let mut cluster = servers_with(4, 3, |config| config.protocol = Protocol::V7);
     // The new release must reject the same archives as the earlier release.
     upgrade(&mut cluster, 1);
     cluster.run(SECOND * 5);

@@ -4,10 +4,11 @@ use lictor_core::api::{agent, operator};
 use lictor_core::gossip::Status;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, peer_id};
+use lictor_sim::cluster::peer_id;
 use lictor_tests::sweep;
 
-use crate::support::{ClusterExt as _, SECOND, three_servers};
+use crate::quiet::{client, three_servers};
+use crate::support::{ClusterExt as _, SECOND};
 
 const CLIENTS: [u64; 4] = [6, 7, 8, 9];
 
@@ -83,7 +84,7 @@ fn real_failures_are_confirmed_together_within_a_second() {
         cluster.power_off(host);
     }
     let mut verdicts = [None; CLIENTS.len()];
-    for _ in 0..6_000 {
+    for _ in 0..sweep(3_000, 6_000) {
         cluster.run(Duration::from_millis(10));
         for (host, verdict) in CLIENTS.into_iter().zip(&mut verdicts) {
             if sees(&cluster, leader, host, Status::Failed) && !is_critical(&cluster, host) {

@@ -6,6 +6,7 @@ use lictor_core::api::prepared::{Query, Service};
 use lictor_core::api::{Call, Consistency, Error, ReadOptions, Reply, Response, catalog, kv, prepared, txn};
 use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use lictor_sim::Cluster;
+use lictor_tests::sweep;
 
 use super::joined_datacenters;
 use crate::support::{DONE, SECOND, get, put};
@@ -96,13 +97,17 @@ fn down_policy_applies_while_the_acl_datacenter_is_unreachable() {
     for (when_down, known, unknown) in
         [(DownPolicy::Allow, true, true), (DownPolicy::Deny, false, false), (DownPolicy::ExtendCache, true, false)]
     {
-        let mut cluster = joined_datacenters(2, guarded(when_down));
+        let ttl = SECOND * sweep(3, 30);
+        let mut cluster = joined_datacenters(2, |config| {
+            guarded(when_down)(config);
+            config.acl.ttl = sweep(Some(ttl), config.acl.ttl);
+        });
         let id = token(&mut cluster, 1);
         (11..=13).for_each(|at| assert_eq!(may_write(&mut cluster, at, &id), DONE));
         cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);
         // Cached tokens stay valid for their TTL under every down policy.
         (11..=13).for_each(|at| assert_eq!(may_write(&mut cluster, at, &id), DONE));
-        cluster.run(SECOND * 31);
+        cluster.run(ttl + SECOND);
         for at in 11..=13 {
             assert_eq!(may_write(&mut cluster, at, &id).is_ok(), known, "{when_down:?}");
             assert_eq!(may_write(&mut cluster, at, "never seen").is_ok(), unknown, "{when_down:?}");
@@ -125,7 +130,7 @@ fn replicated_change_during_a_lookup_does_not_apply_the_down_policy() {
     assert_eq!(cluster.ask_as(11, ROOT, put("secret", "1")), DONE);
     cluster.run(SECOND * 10);
     cluster.set_latency(SECOND / 20..SECOND / 10);
-    for number in 0..10 {
+    for number in 0..sweep(4, 10) {
         let index = lictor_core::id::Index(u64::from(u32::MAX));
         let read = ReadOptions { consistency: Consistency::Stale, index, wait: Some(SECOND * 2) };
         let watch = cluster.call_as(11, &id, kv::Request::List { prefix: "s".into(), read });

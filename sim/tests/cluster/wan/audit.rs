@@ -123,11 +123,12 @@ impl Audited {
 
 #[test]
 fn acknowledged_write_has_one_audit_record_with_its_accessor() {
+    let rounds: usize = sweep(1, 3);
     for seed in 0..sweep(1, 3) {
         let mut audited = Audited::start(seed);
         let tokens: Vec<Token> = (0..3).map(|_| audited.cluster.create_token(with_policy("app"))).collect();
         let mut acknowledged = Vec::new();
-        for step in 0..60_usize {
+        for step in 0..20 * rounds {
             match step % 20 {
                 4 => audited.cluster.isolate(1 + (seed + step as u64) % 3),
                 9 | 16 => audited.cluster.heal(),
@@ -146,11 +147,11 @@ fn acknowledged_write_has_one_audit_record_with_its_accessor() {
             }
         }
         let records = audited.records(&["classified", &tokens[0].id, &tokens[1].id, &tokens[2].id]);
-        assert_eq!(records.len(), 48, "seed {seed}: every write has a record, and no read has");
+        assert_eq!(records.len(), 16 * rounds, "seed {seed}: every write has a record, and no read has");
         let successes = records.iter().filter(|record| record["outcome"] == "success");
         let successes: Vec<_> = successes.map(|it| (it["source"].clone(), it["accessor"].clone())).collect();
         assert_eq!(successes, acknowledged, "seed {seed}");
-        assert!(acknowledged.len() >= 15, "seed {seed}: only {} writes succeeded", acknowledged.len());
+        assert!(acknowledged.len() >= 5 * rounds, "seed {seed}: only {} writes succeeded", acknowledged.len());
     }
 }
 

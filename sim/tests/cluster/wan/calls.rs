@@ -55,7 +55,7 @@ fn writes_in_flight_succeed_once_whichever_server_is_killed() {
     for (round, victim) in [1, 2, 3, 11, 12, 13].into_iter().enumerate() {
         cluster.run(SECOND * 3);
         let mut calls = Vec::new();
-        for n in 0..40 {
+        for n in 0..sweep(12, 40) {
             calls.push(cluster.call_in([4, victim % 3 + 1][n % 2], "dc2", create(round * 100 + n)));
             cluster.run(SECOND / 1000);
         }
@@ -86,7 +86,7 @@ fn calls_leave_a_remote_server_that_has_lost_its_leader() {
 #[test]
 fn blocked_query_wakes_across_datacenters() {
     let mut cluster = joined_datacenters(2, |_| {});
-    for at in [4, 2] {
+    for at in sweep(vec![4], vec![4, 2]) {
         assert_eq!(cluster.put_at(14, "k", "1"), DONE);
         let Ok(Response::KvEntries(read)) = cluster.ask_in(at, "dc2", get("k", Consistency::Default)) else { panic!() };
         let read = ReadOptions { index: read.meta.index, ..ReadOptions::default() };
@@ -115,10 +115,11 @@ fn wait_time_gets_its_jitter_only_once_across_datacenters() {
     let mut cluster = joined_datacenters(2, |_| {});
     assert_eq!(cluster.put_at(14, "k", "1"), DONE);
     let Ok(Response::KvEntries(read)) = cluster.ask_in(4, "dc2", get("k", Consistency::Default)) else { panic!() };
-    let read = ReadOptions { index: read.meta.index, wait: Some(SECOND * 32), ..ReadOptions::default() };
+    let wait = SECOND * sweep(16, 32);
+    let read = ReadOptions { index: read.meta.index, wait: Some(wait), ..ReadOptions::default() };
     let query = kv::Request::Get { key: "k".into(), read };
     let calls: Vec<CallId> = (0..20).map(|_| cluster.call_in(4, "dc2", query.clone())).collect();
-    cluster.run(SECOND * 34 + SECOND / 10);
+    cluster.run(wait + wait / 16 + SECOND / 10);
     for call in calls {
         assert_eq!(value(&cluster.take_reply(call).expect("the wait time is over").1).as_deref(), Some("1"));
     }

@@ -9,6 +9,7 @@ use lictor_core::api::{Call, Error, ReadOptions, Reply, Response};
 use lictor_core::config::{Config, DownPolicy};
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
+use lictor_tests::sweep;
 
 use super::joined_datacenters;
 use super::outage::{ROOT, Tokens as _, replicating, with_policy};
@@ -90,7 +91,8 @@ fn login_use_and_logout_work_while_the_primary_is_cut_off() {
         let mut cluster = started(1, |config| config.acl.when_down = when_down);
         add_method(&mut cluster, 14, "local", Duration::ZERO);
         cluster.cut_off_primary();
-        for at in DC2 {
+        // The short form logs in only through the client agent.
+        for at in sweep(vec![14], DC2.to_vec()) {
             let token = login(&mut cluster, at);
             assert_eq!(cluster.use_token(14, &token.id), DONE, "{at}");
             for user in DC2 {
@@ -249,7 +251,7 @@ fn replicate_with_narrow_token(cluster: &mut Cluster) -> (Token, Policy) {
 
 #[test]
 fn revocation_takes_effect_within_the_ttl_although_replication_has_stopped() {
-    for way in 0..3 {
+    for way in 0..sweep(1, 3) {
         let mut cluster = started(10 + way, |_| {});
         let (replicator, permission) = replicate_with_narrow_token(&mut cluster);
         let policy = cluster.create_policy("revoked");

@@ -19,8 +19,9 @@ use lictor_core::api::agent::{Member, MemberStatus, Request};
 use lictor_core::api::{Response, catalog};
 use lictor_core::config::Config;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server, in_datacenter, wan_address};
+use lictor_sim::cluster::{in_datacenter, wan_address};
 
+use crate::quiet::{client, expecting_server};
 use crate::support::SECOND;
 
 const DATACENTERS: [(&str, u64); 2] = [("dc1", 0), ("dc2", 10)];

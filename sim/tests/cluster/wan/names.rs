@@ -9,11 +9,13 @@ use lictor_core::id::PeerId;
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::raft::Configuration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, expecting_server, in_datacenter, peer_id, server, wan_address};
+use lictor_sim::cluster::{address, in_datacenter, peer_id, server, wan_address};
+use lictor_tests::sweep;
 use uuid::Uuid;
 
 use super::Datacenters as _;
 use super::{joined_datacenters, unjoined_datacenters};
+use crate::quiet::expecting_server;
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, value};
 
 /// The host of the newcomer. This server claims the name of an existing datacenter.
@@ -90,7 +92,10 @@ fn first_three() -> BTreeSet<PeerId> {
 
 /// Starts two datacenters whose servers know each other's datacenter IDs.
 fn with_known_ids(seed: u64) -> Cluster {
-    let mut cluster = joined_datacenters(seed, |_| {});
+    await_known_ids(joined_datacenters(seed, |_| {}))
+}
+
+fn await_known_ids(mut cluster: Cluster) -> Cluster {
     cluster.wait_for("the names are bound", SECOND * 60, |cluster| {
         [1, 2, 3].iter().all(|n| cluster.knows_datacenter(*n, "dc2"))
             && [11, 12, 13].iter().all(|n| cluster.knows_datacenter(*n, "dc1"))
@@ -219,7 +224,8 @@ fn datacenter_with_replaced_servers_is_found_through_retry_join() {
 
 #[test]
 fn name_is_released_once_all_its_servers_have_left() {
-    let mut cluster = with_known_ids(4);
+    let mut cluster =
+        await_known_ids(joined_datacenters(4, |config| config.raft = lictor_core::raft::Options::default()));
     for n in 1..=3 {
         cluster.ask(n, Request::Leave).unwrap();
         cluster
@@ -255,7 +261,8 @@ fn name_of_diskless_servers_is_released_once_they_are_gone() {
 #[test]
 fn servers_agree_on_one_id_despite_repeated_leader_crashes() {
     let mut several = 0;
-    for seed in 0..20 {
+    let seeds = sweep(2, 20);
+    for seed in 0..seeds {
         let mut cluster = Cluster::new(100 + seed);
         cluster.disks().task_latency = SECOND / 1000..SECOND;
         let all: Vec<u64> = vec![1, 2, 3];
@@ -282,7 +289,7 @@ fn servers_agree_on_one_id_despite_repeated_leader_crashes() {
             shown.len() == 1 && !shown.contains(&None)
         });
     }
-    println!("in {several} of 20 runs, several leaders made an ID");
+    println!("in {several} of {seeds} runs, several leaders made an ID");
 }
 
 #[test]

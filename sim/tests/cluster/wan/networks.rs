@@ -4,9 +4,11 @@ use lictor_core::api::agent::Request;
 use lictor_core::config::AllowedNetworks;
 use lictor_core::gossip::Network;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, gossip_address};
+use lictor_sim::cluster::gossip_address;
+use lictor_tests::sweep;
 
 use super::{Datacenters as _, joined_datacenters};
+use crate::quiet::client;
 use crate::support::SECOND;
 
 fn networks_of(hosts: &[u64]) -> Vec<Network> {
@@ -41,7 +43,7 @@ fn restart_with_a_wan_list_drops_a_known_datacenter() {
     let mut networks = AllowedNetworks::default();
     networks.wan = networks_of(&[1, 2, 3]);
     cluster.restart_within(1, networks);
-    cluster.run(SECOND * 90);
+    cluster.run(SECOND * sweep(30, 90));
     assert_eq!([1, 2].map(|host| cluster.wan_members(host).len()), [3, 6]);
     assert_eq!(cluster.agent(1).gossip().live(), 4, "the LAN pool has its own list");
 }

@@ -6,6 +6,7 @@ use lictor_core::api::acl::{
 use lictor_core::api::{Error, ReadOptions, Reply, Response, agent};
 use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use lictor_sim::Cluster;
+use lictor_tests::sweep;
 
 use super::joined_datacenters;
 use crate::support::{DONE, SECOND, put};
@@ -138,7 +139,7 @@ fn replica_serves_client_agents_and_stalls_only_once() {
     cluster.cut_off_primary();
     assert_eq!(cluster.use_token(14, &token.id), DONE);
     (11..=13).for_each(|at| assert_eq!(cluster.use_token(at, &token.id), DONE));
-    for _ in 0..5 {
+    for _ in 0..sweep(2, 5) {
         let begun = cluster.now();
         assert_eq!(cluster.use_token(14, &other.id), DONE);
         for at in 11..=14 {
@@ -146,7 +147,7 @@ fn replica_serves_client_agents_and_stalls_only_once() {
             assert!(matches!(read.value, Records::Tokens(tokens) if tokens[0].accessor() == other.accessor()));
         }
         assert!(cluster.now().since(begun) < SECOND);
-        cluster.run(SECOND * 25);
+        cluster.run(SECOND * sweep(11, 25));
     }
     (11..=14).for_each(|n| cluster.restart(n));
     cluster.join(14, 11);

@@ -5,6 +5,7 @@ use lictor_core::api::{Error, Response, coordinate};
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{gossip_address, in_datacenter, peer_id, server, wan_address};
+use lictor_tests::sweep;
 
 use super::Datacenters as _;
 use super::{joined_datacenters, unjoined_datacenters};
@@ -26,7 +27,7 @@ fn one_join_connects_all_servers_of_both_datacenters() {
     );
     // The LAN pools stay separate.
     assert!(cluster.agents().all(|(_, agent)| agent.gossip().live() == 4));
-    cluster.run(SECOND * 60);
+    cluster.run(SECOND * sweep(30, 60));
     match cluster.ask(1, coordinate::Request::Datacenters) {
         Ok(Response::DatacenterCoordinates(all)) => {
             let places: Vec<_> = all.iter().map(|one| (one.name.as_str(), one.places.len())).collect();

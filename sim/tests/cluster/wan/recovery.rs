@@ -6,9 +6,11 @@ use lictor_core::api::keyring;
 use lictor_core::api::{Reply, Response};
 use lictor_core::config::Config;
 use lictor_core::gossip::Key;
-use lictor_sim::cluster::{expecting_server, in_datacenter};
+use lictor_sim::cluster::in_datacenter;
+use lictor_tests::sweep;
 
 use super::{Datacenters as _, joined_datacenters};
+use crate::quiet::expecting_server;
 use crate::support::SECOND;
 
 fn encrypt(config: &mut Config) {
@@ -22,7 +24,7 @@ fn is_success(reply: &Reply) -> bool {
 #[test]
 fn server_that_refutes_a_forced_leave_gets_calls_again() {
     let mut cluster = joined_datacenters(1, |_| {});
-    cluster.run(SECOND * 60);
+    cluster.run(SECOND * sweep(10, 60));
     // Pruning server 13 makes server 1 recompute its routes before server 12 can refute the leave.
     cluster.power_off(13);
     cluster.wait_for("server 13 has failed", SECOND * 300, |cluster| cluster.live_servers(1) == 5);
