@@ -174,6 +174,7 @@ fn rename_guest_actions(plan: &mut Plan, spelling: Spelling) {
 #[cfg(test)]
 mod tests {
     use lictor_sim::scenario;
+    use lictor_tests::sweep;
     use serde_json::json;
 
     use super::*;
@@ -181,7 +182,7 @@ mod tests {
     #[test]
     fn generated_plans_round_trip_in_both_spellings() {
         for scenario in scenario::all() {
-            for seed in 0..if scenario.name == "mixed" { 30 } else { 2 } {
+            for seed in 0..if scenario.name == "mixed" { sweep(3, 30) } else { sweep(1, 2) } {
                 let drawn = Plan::draw(seed, scenario.name);
                 let old = Spelling::Old.plan(&drawn);
                 assert_eq!(Spelling::from_plan_file(&serde_json::from_str(&old).unwrap()), Spelling::Old);

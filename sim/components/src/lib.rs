@@ -5,8 +5,8 @@
 //! exactly.
 //!
 //! ```sh
-//! cargo test -p lictor-components                               # every test, with one seed
-//! LICTOR_SEEDS=0..100 cargo test -p lictor-components gossip    # one subject, with more seeds
+//! cargo test -p lictor-components                               # all subjects, with a few cases of one seed
+//! LICTOR_SEEDS=0..100 cargo test -p lictor-components gossip    # one subject, with all cases of more seeds
 //! ```
 //!
 //! To add a test, write a function that takes a random number generator, and list it in the `tests!` table of its

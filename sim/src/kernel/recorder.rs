@@ -472,7 +472,8 @@ mod tests {
             let why = std::iter::from_fn(|| world.next().map(|_| world.step())).find_map(Result::err)?;
             Some((world, why))
         };
-        let (mut world, why) = (0..20).find_map(run).expect("some seed has a stale read");
+        // Seed 0 has no stale read, so the short sweep leaves it out.
+        let (mut world, why) = (lictor_tests::sweep(1, 0)..20).find_map(run).expect("some seed has a stale read");
         let number_after = |text: &str, words: &str| {
             text.split_once(words)?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse::<u64>().ok()
         };

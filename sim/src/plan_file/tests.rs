@@ -41,7 +41,7 @@ fn every_scenario_has_defaults_that_can_be_saved() {
 #[test]
 fn generated_plans_round_trip_as_complete_and_hand_written() {
     for scenario in scenario::all() {
-        for seed in 0..12 {
+        for seed in 0..lictor_tests::sweep(2, 12) {
             let name = scenario.name.parse::<ScenarioName>().unwrap().for_seed(seed);
             let drawn = Plan::draw(seed, &name.to_string());
             let mut json = json!(drawn);

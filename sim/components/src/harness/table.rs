@@ -82,7 +82,15 @@ impl std::error::Error for Failure {}
 pub(crate) mod tests {
     use std::ops::RangeInclusive;
 
+    use lictor_test_require::{require_full_size, sweep};
+
     use super::*;
+
+    /// The tests that have no short form because they reach a fixed limit, with a description of their size.
+    const FULL_SIZE: [(&str, &str); 2] = [
+        ("reads/cache_load/eviction", "fills a cache of 4,096 responses"),
+        ("reads/copy_budget/eviction", "fills 48 MiB with copies"),
+    ];
 
     fn parse_seeds(text: &str) -> Option<RangeInclusive<u64>> {
         let seeds = match text.split_once("..") {
@@ -92,14 +100,24 @@ pub(crate) mod tests {
         (!seeds.is_empty()).then_some(seeds)
     }
 
-    /// Runs the test whose name ends with `suffix`, with the seeds in `LICTOR_SEEDS`.
+    /// Runs the test whose name ends with `suffix`, with the seeds in `LICTOR_SEEDS`. That variable also selects
+    /// the full size, so that the command in a [`Failure`] reaches the failed case.
     pub(crate) fn run(tests: &[Test], suffix: &str) {
         let test = tests.iter().find(|test| test.path.ends_with(suffix)).expect("the test should be in its table");
-        let seeds = parse_seeds(std::env::var("LICTOR_SEEDS").as_deref().unwrap_or("0"));
+        let chosen = std::env::var("LICTOR_SEEDS").ok();
+        if chosen.is_none()
+            && let Some((_, size)) = FULL_SIZE.iter().find(|(name, _)| *name == test.name())
+            && !require_full_size(size)
+        {
+            return;
+        }
+
+        let cases = if chosen.is_some() { test.cases } else { sweep(test.cases.div_ceil(8), test.cases) };
+        let seeds = parse_seeds(chosen.as_deref().unwrap_or("0"));
         for seed in seeds.expect("LICTOR_SEEDS should be a seed such as 7, or a nonempty range such as 0..100") {
             // A panic in the engine does not name the seed.
             println!("seed {seed}");
-            test.run(seed, test.cases).unwrap_or_else(|failure| panic!("{failure}"));
+            test.run(seed, cases).unwrap_or_else(|failure| panic!("{failure}"));
         }
     }
 

@@ -210,6 +210,8 @@ impl Network {
 
 #[cfg(test)]
 mod tests {
+    use lictor_tests::sweep;
+
     use super::*;
 
     fn rhythm(silent: u64, working: u64) -> Rhythm {
@@ -218,7 +220,7 @@ mod tests {
 
     #[test]
     fn no_false_positives_without_slow_members() {
-        let outcomes = test_all(&Options::default(), 0, &[rhythm(8_192, 1_024)], 2, 1, 2);
+        let outcomes = test_all(&Options::default(), 0, &[rhythm(8_192, 1_024)], sweep(1, 2), 1, 2);
         for outcome in outcomes {
             assert_eq!((outcome.false_positives, outcome.by_healthy), (0, 0));
             let (first, known) = (outcome.first.expect("noticed"), outcome.known.expect("by all"));
@@ -228,11 +230,12 @@ mod tests {
 
     #[test]
     fn lifeguard_prevents_false_positives_caused_by_slow_members() {
+        let slow = sweep(1, 8);
         let rhythms = [rhythm(16_384, 64)];
         let plain = Options { awareness_max: 1, suspicion_max_mult: 1, buddy: false, ..Options::default() };
-        let with = test_all(&Options::default(), 8, &rhythms, 1, 1, 1);
-        let without = test_all(&plain, 8, &rhythms, 1, 1, 1);
-        assert_eq!(with, test_all(&Options::default(), 8, &rhythms, 1, 1, 2));
+        let with = test_all(&Options::default(), slow, &rhythms, 1, 1, 1);
+        let without = test_all(&plain, slow, &rhythms, 1, 1, 1);
+        assert_eq!(with, test_all(&Options::default(), slow, &rhythms, 1, 1, 2));
         let (with, without) = (Total::of(&with), Total::of(&without));
         assert!(without.false_positives >= without.by_healthy && without.by_healthy > 100, "{without:?}");
         assert!(with.by_healthy * 20 <= without.by_healthy, "{} and {}", with.by_healthy, without.by_healthy);

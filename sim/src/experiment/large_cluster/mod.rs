@@ -148,15 +148,24 @@ fn draw_third(world: &World, rng: &mut Rng) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
+    use lictor_tests::sweep;
+
     use super::*;
 
-    const SMALL: Args = Args { agents: 12, servers: 3, seed: 1, limit: 900, timeline: true };
+    /// The results of one run, which the tests share.
+    static PHASES: LazyLock<Vec<(Phase, Measurement)>> =
+        LazyLock::new(|| run_phases(&small(), &mut setup::world(&small())).unwrap());
+
+    fn small() -> Args {
+        Args { agents: sweep(6, 12), servers: 3, seed: 1, limit: 900, timeline: true }
+    }
 
     #[test]
     fn small_cluster_converges_in_every_phase() {
-        let phases = run_phases(&SMALL, &mut setup::world(&SMALL)).unwrap();
-        assert_eq!(phases.len(), Phase::ALL.len());
-        for (phase, measurement) in &phases {
+        assert_eq!(PHASES.len(), Phase::ALL.len());
+        for (phase, measurement) in PHASES.iter() {
             let settled = measurement.settled().unwrap_or_else(|| panic!("{phase:?} did not converge"));
             assert_eq!(settled.is_zero(), *phase == Phase::Idle, "{phase:?} took {settled:?}");
             let load = measurement.load();
@@ -169,6 +178,6 @@ mod tests {
 
     #[test]
     fn same_seed_gives_the_same_tables() {
-        assert_eq!(conduct(&SMALL).unwrap(), conduct(&SMALL).unwrap());
+        assert_eq!(conduct(&small()).unwrap(), report::text(&small(), &PHASES));
     }
 }
