@@ -21,6 +21,10 @@ fn fit_to_sweep(plan: &mut Plan) {
     plan.liveness_ms = sweep(3_000, plan.liveness_ms);
     plan.faults.retain(|fault| fault.at_ms < plan.fault_ms);
     plan.clients.truncate(sweep(2, usize::MAX));
+    if let Some(pool) = &mut plan.pool {
+        // A run waits for several anti-entropy intervals before it ends.
+        pool.sync_ms = sweep(pool.sync_ms.min(3_000), pool.sync_ms);
+    }
     plan.wan.iter_mut().flat_map(|wan| &mut wan.others).for_each(fit_to_sweep);
 }
 
@@ -41,7 +45,7 @@ fn assert_deterministic(seed: u64, scenario: &str) {
 
 #[test]
 fn scenarios_of_one_datacenter_are_deterministic() {
-    let short = [(15, "kv"), (37, "members"), (23, "cluster"), (15, "locks"), (3, "exec"), (7, "acl")];
+    let short = [(15, "kv"), (37, "members"), (24, "cluster"), (15, "locks"), (3, "exec"), (7, "acl")];
     let long = [(1, "kv"), (2, "members"), (1, "cluster"), (3, "locks"), (3, "exec"), (1, "acl")];
     for (seed, scenario) in sweep(short, long) {
         assert_deterministic(seed, scenario);
