@@ -92,10 +92,7 @@ fn first_three() -> BTreeSet<PeerId> {
 
 /// Starts two datacenters whose servers know each other's datacenter IDs.
 fn with_known_ids(seed: u64) -> Cluster {
-    await_known_ids(joined_datacenters(seed, |_| {}))
-}
-
-fn await_known_ids(mut cluster: Cluster) -> Cluster {
+    let mut cluster = joined_datacenters(seed, |_| {});
     cluster.wait_for("the names are bound", SECOND * 60, |cluster| {
         [1, 2, 3].iter().all(|n| cluster.knows_datacenter(*n, "dc2"))
             && [11, 12, 13].iter().all(|n| cluster.knows_datacenter(*n, "dc1"))
@@ -224,8 +221,7 @@ fn datacenter_with_replaced_servers_is_found_through_retry_join() {
 
 #[test]
 fn name_is_released_once_all_its_servers_have_left() {
-    let mut cluster =
-        await_known_ids(joined_datacenters(4, |config| config.raft = lictor_core::raft::Options::default()));
+    let mut cluster = with_known_ids(4);
     for n in 1..=3 {
         cluster.ask(n, Request::Leave).unwrap();
         cluster
@@ -233,6 +229,23 @@ fn name_is_released_once_all_its_servers_have_left() {
     }
     cluster.start_conflicting_server(conflicting_server("dc1"), 12);
     cluster.wait_for("it has the name", SECOND * 60, |cluster| {
+        [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
+    });
+}
+
+#[test]
+fn contested_name_is_released_once_all_its_servers_have_left() {
+    let mut cluster = with_known_ids(4);
+    cluster.start_conflicting_server(conflicting_server("dc1"), 12);
+    cluster.wait_for("all advertise the binding", SECOND * 60, |cluster| {
+        cluster.agent(11).gossip().members().filter(|it| it.tags.keys().any(|tag| tag.ends_with(":dc1"))).count() == 3
+    });
+    for n in 1..=3 {
+        assert!(!cluster.servers_of(11, "dc1").contains(&peer_id(NEWCOMER)));
+        cluster.ask(n, Request::Leave).unwrap();
+        cluster.wait_for("it has left", SECOND * 30, |cluster| !cluster.servers_of(11, "dc1").contains(&peer_id(n)));
+    }
+    cluster.wait_for("the newcomer has the name", SECOND * 60, |cluster| {
         [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
     });
 }

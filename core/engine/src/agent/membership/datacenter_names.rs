@@ -164,6 +164,9 @@ pub(super) struct DatacenterNames {
     /// The contested datacenter names, each with the ID of the datacenter that owns the name. A name is contested if a
     /// server from outside that datacenter also claims it.
     taken: BTreeMap<String, Uuid>,
+    /// The names that would be unbound, except that another server in the LAN pool advertises their binding. This server
+    /// does not advertise them, or two servers would keep each other's bindings forever.
+    copied: BTreeSet<String>,
     /// The datacenter names that are not bound to an ID yet, and that servers claim with different IDs. Each name maps
     /// to the last reported list of those servers, so that the same conflict is not reported twice.
     undecided: BTreeMap<String, String>,
@@ -295,11 +298,16 @@ impl DatacenterNames {
             }
             !binding.is_free(name, live, counts_missing || !unmet.contains(name))
         });
+
+        self.copied.clear();
         for (name, claimants) in by_name {
             if !self.bound.contains_key(*name)
                 && self.bound.len() < MAX_NAMES
                 && let Some(binding) = Binding::of(claimants, bound_by_neighbours(lan, name))
             {
+                if binding.is_free(name, live, true) {
+                    self.copied.insert((*name).to_owned());
+                }
                 self.bound.insert((*name).to_owned(), binding);
             }
         }
@@ -322,7 +330,7 @@ impl DatacenterNames {
                 reported.insert(member.name.clone(), *id);
             }
             let datacenter = claimed_datacenter(member).unwrap_or_default().to_owned();
-            if let Some(bound) = bound.filter(|_| is_certain) {
+            if let Some(bound) = bound.filter(|_| is_certain && !self.copied.contains(&datacenter)) {
                 taken.insert(datacenter.clone(), bound);
             }
             if is_certain && !is_known {
