@@ -246,7 +246,7 @@ impl Coalescer {
             // response.
             let call = std::mem::replace(&mut question.call, Call::new(status::Request::Leader));
             question.call.datacenter.clone_from(&call.datacenter);
-            is_write = true;
+            is_write = lictor_api::audit::is_write(&call.request);
             call
         };
         let (mut reply, extensions) = self.call.call_with(call, Extensions::default()).await;
