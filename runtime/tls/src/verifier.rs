@@ -31,9 +31,8 @@ pub fn trusting(
 /// Makes a client accept any server.
 #[must_use]
 pub fn unverified(builder: ConfigBuilder<ClientConfig, WantsVerifier>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    builder
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAny::new(Arc::unwrap_or_clone(crate::provider()))))
+    let verifier = AcceptAny::new(CryptoProvider::clone(builder.crypto_provider()));
+    builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
 }
 
 /// A verifier that accepts any certificate, even an unparsable one. The verifier does not check the handshake signature
