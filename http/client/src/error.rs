@@ -48,8 +48,8 @@ pub enum Error {
 impl Error {
     /// Returns whether a failed write may have been applied despite this error, or may still be applied later.
     ///
-    /// If this method returns `true`, read the data before you retry. Alternatively, use a write that is safe to
-    /// repeat, such as check-and-set.
+    /// If this method returns `true`, retry only a write that is safe to repeat, such as check-and-set. A read
+    /// cannot prove that the write has failed.
     #[must_use]
     pub fn may_have_been_applied(&self) -> bool {
         match self {
