@@ -59,7 +59,8 @@ impl Name {
         self.pool.iter().map(|(server, it)| (*server, *it)).filter(|(_, it)| it.status == Status::Alive)
     }
 
-    fn rebind(&mut self) {
+    /// Updates the binding. Returns whether it rests only on a neighbor's tag, because none of its servers can return.
+    fn rebind(&mut self) -> bool {
         let accepted = self.pool.iter().filter(|(server, _)| self.accepts(**server));
         let accepted: Vec<_> = accepted.map(|(server, it)| (*server, it.status == Status::Left)).collect();
         if let Some((bound, mut known)) = self.binding.take() {
@@ -78,14 +79,22 @@ impl Name {
         if let (None, Some(id)) = (&self.binding, self.shared.or(agreed)) {
             let known = self.pool.iter().filter(|(_, it)| it.id.map_or(self.shared.is_none(), |shown| shown == id));
             let known: BTreeMap<_, _> = known.map(|(server, it)| (*server, it.status == Status::Left)).collect();
+            let is_gone = |server: &usize| match self.pool[server].status {
+                Status::Left => true,
+                Status::Alive => false,
+                _ => IN_MEMORY.contains(server),
+            };
+            let is_copied = known.keys().all(is_gone);
             self.binding = (!known.is_empty()).then_some((id, known));
+            return is_copied;
         }
+        false
     }
 
     /// Updates the model's binding of the datacenter name to an ID. Returns the notices that the agent must emit. If
-    /// another server contests the name, also returns the bound ID, which the agent must share.
+    /// another server contests the name, also returns the bound ID, which the agent must share unless it is copied.
     fn update(&mut self) -> (Vec<PoolEvent>, Option<Uuid>) {
-        self.rebind();
+        let is_copied = self.rebind();
         let (mut notices, mut contested, datacenter) = (Vec::new(), None, "dc2".to_owned());
         let is_certain = |it: &Claimant| it.id.is_some() || it.age >= 60;
         self.reported = self.reported.iter().copied().filter(|server| !self.accepts(*server)).collect();
@@ -107,7 +116,7 @@ impl Name {
             notices.push(PoolEvent::NameUndecided { datacenter, servers });
         }
         self.undecided = undecided;
-        (notices, contested)
+        (notices, contested.filter(|_| !is_copied))
     }
 }
 
