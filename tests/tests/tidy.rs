@@ -363,7 +363,8 @@ fn words(code: &str) -> impl Iterator<Item = &str> {
 fn agent_methods_have_no_call_cycle_across_files() {
     let mut files = code_below("agent");
     files.retain(|_, code| code.contains("impl Agent {"));
-    let (mut defined, mut called) = (BTreeMap::new(), BTreeMap::new());
+    let mut defined = BTreeMap::new();
+    let mut called = BTreeMap::new();
     for (file, code) in &files {
         let methods = code.split("fn ").skip(1).filter_map(|rest| words(rest).next());
         defined.insert(file, methods.collect::<BTreeSet<_>>());

@@ -305,7 +305,8 @@ fn lifeguard_prevents_false_positives_of_plain_swim() {
     let lifeguard = Options::default();
     let plain = Options { awareness_max: 1, suspicion_max_mult: 1, buddy: false, ..lifeguard.clone() };
     let rounds = sweep(4, 20);
-    let (with, without) = (false_positives(&lifeguard, rounds), false_positives(&plain, rounds));
+    let with = false_positives(&lifeguard, rounds);
+    let without = false_positives(&plain, rounds);
     assert!(without >= 5 * rounds, "too few faults to tell: {without}");
     assert!(with * 20 <= without, "{with} with Lifeguard, {without} without");
 }

@@ -288,7 +288,8 @@ async fn ca_and_version_1_certificates_are_rejected_with_their_subject() {
 fn certified_by(issuer: &Files, age: std::time::Duration) -> PeerTls {
     let mut names = lictor_core::auto_encrypt::Names::default();
     names.dns.push(SERVER.to_owned());
-    let (key, own) = (super::generate_key().unwrap(), Material::load(issuer).unwrap().identity.unwrap());
+    let key = super::generate_key().unwrap();
+    let own = Material::load(issuer).unwrap().identity.unwrap();
     let authority = super::Authority::open(None, std::time::Duration::from_secs(3600)).unwrap();
     let then = crate::clock::time_of_day().unwrap() - age;
     let (chain, _) = authority.issue(&own, ("c", key.public_key_raw()), &names, then).unwrap();

@@ -56,7 +56,8 @@ fn every_command_reports_the_location_of_a_plan_error() {
 
 #[test]
 fn saved_plan_with_a_late_fault_runs_with_a_warning() {
-    let (folder, mut plan) = (tempfile::tempdir().unwrap(), sized_slow_clock());
+    let folder = tempfile::tempdir().unwrap();
+    let mut plan = sized_slow_clock();
     (plan.fault_ms, plan.liveness_ms) = (1_000, 500);
     fs::write(folder.path().join("old.json"), serde_json::to_string(&plan).unwrap()).unwrap();
     fs::write(folder.path().join("new.json"), plan.to_json()).unwrap();

@@ -163,7 +163,8 @@ fn log_and_check_output_have_no_secrets() {
 #[test]
 fn failed_requests_are_truncated_and_counted() {
     let agent = strict(json!({ "log_level": "info" }));
-    let (long, before) = ("x".repeat(sweep(3_000, 30_000)), agent.output().len());
+    let long = "x".repeat(sweep(3_000, 30_000));
+    let before = agent.output().len();
     let mut http = agent.http();
     let rounds = sweep(60, 200);
     for n in 0..rounds {
