@@ -123,8 +123,13 @@ impl Machines {
                 let it = known.entry(member.name.to_string()).or_insert(new);
                 it.generation = generation;
                 it.is_saved |= can_save && now.since(it.since) >= SAVES_WITHIN;
-                it.is_saved &= target.leaving.is_none() && !matches!(member.status(), Status::Leaving | Status::Left);
+                it.is_saved &= !matches!(member.status(), Status::Leaving | Status::Left);
             }
+        }
+
+        // A leave discards the whole saved list, including the members that the process has never seen.
+        for (_, known) in self.known.iter_mut().filter(|(host, _)| world.hosts[**host].leaving.is_some()) {
+            known.values_mut().for_each(|it| it.is_saved = false);
         }
     }
 
