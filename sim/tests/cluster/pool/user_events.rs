@@ -10,7 +10,7 @@ use lictor_core::config::Config;
 use lictor_core::id::CallId;
 use lictor_core::time::{Duration, Instant};
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{gossip_address, server};
+use lictor_sim::cluster::{client, gossip_address, server};
 use lictor_tests::sweep;
 use uuid::Uuid;
 
@@ -185,4 +185,29 @@ fn events_are_delivered_exactly_once_under_faults() {
         assert!(pool.listeners.values().all(|listener| listener.received.contains(last)), "all receive events again");
     }
     assert!(restarts > seeds * 5 / 2 && fired > seeds * 25, "too little happens: {restarts} restarts, {fired} events");
+}
+
+/// A new member makes the agent save its clocks just before it retries the write that found the disk full.
+#[test]
+fn event_waits_for_its_own_write_when_a_retry_meets_another_write() {
+    const WRITE_TIME: Duration = Duration::from_millis(300);
+    let fire = || Request::Fire(Event { name: "deploy".to_owned(), ..Event::default() });
+    let mut cluster = Cluster::new(1);
+    cluster.start(client(1));
+    cluster.start(client(2));
+    cluster.run(SECOND);
+
+    cluster.fill_disk(1, true);
+    cluster.call(1, fire());
+    cluster.run(ms(4_400));
+    cluster.fill_disk(1, false);
+    cluster.disks().task_latency = WRITE_TIME..WRITE_TIME;
+    cluster.join(2, 1);
+    // This query returns when the first event is delivered.
+    cluster.ask(1, list(1)).unwrap();
+
+    cluster.run(WRITE_TIME / 6);
+    let fired = cluster.now();
+    cluster.ask(1, fire()).unwrap();
+    assert!(cluster.now().since(fired) >= WRITE_TIME, "the event was delivered before its time was on disk");
 }

@@ -154,6 +154,8 @@ pub(super) struct DatacenterNames {
     /// The bindings that were last written.
     written: Bindings,
     is_durable: bool,
+    /// The number of writes that the disk has not completed.
+    pending_writes: usize,
     /// The datacenters that this server knows only from disk, by name. It has not seen them since it restarted.
     unmet: BTreeSet<String>,
     started: Instant,
@@ -378,6 +380,7 @@ impl DatacenterNames {
     fn persist(&mut self, cx: &mut Context) {
         if self.bound != self.written {
             self.is_durable = false;
+            self.pending_writes += 1;
             self.written.clone_from(&self.bound);
             cx.write_state(FILE, &self.bound, WhenDurable::DatacenterNames);
         }
@@ -386,6 +389,11 @@ impl DatacenterNames {
     /// Handles the outcome of writing the file that maps datacenter names to datacenter IDs. If the write failed, the
     /// next update retries it.
     pub(super) fn handle_written(&mut self, outcome: JobOutcome) {
+        self.pending_writes = self.pending_writes.saturating_sub(1);
+        // Only the last write has the content of `written`.
+        if self.pending_writes > 0 {
+            return;
+        }
         self.is_durable = outcome == JobOutcome::Done;
         if !self.is_durable {
             self.written.clear();
@@ -493,6 +501,20 @@ mod tests {
     }
 
     use State::{Alive, Dead, Left};
+
+    #[test]
+    fn binding_is_durable_only_after_the_last_pending_write() {
+        let mut observer = Observer::new();
+        observer.observe(0, &[server(1, 7, Alive)]);
+        let binding = observer.names.bound["dc1"].clone();
+        observer.names.bound.insert("dc2".to_owned(), binding);
+        observer.names.persist(&mut observer.cx);
+
+        observer.names.handle_written(JobOutcome::Done);
+        assert!(observer.names.durable().all(|(name, _)| name != "dc2"));
+        observer.names.handle_written(JobOutcome::Done);
+        assert_eq!(observer.names.durable().count(), 2);
+    }
 
     #[test]
     fn servers_without_an_id_are_accepted_if_already_known() {

@@ -156,7 +156,7 @@ impl Membership {
         if self.leaving.is_none() {
             let file = self.members_file(false);
             cx.write_state(MEMBERS, &file, WhenDurable::Members);
-            if self.gossip.clock() != self.persisted.intents && self.persisted.writing.is_none() {
+            if self.gossip.clock() != self.persisted.intents {
                 self.persist_clocks(cx);
             }
         }
@@ -212,12 +212,17 @@ impl Membership {
         if self.persisted.held.len() < MAX_HELD {
             self.persisted.held.push_back(event);
         }
-        if self.persisted.writing.is_none() && self.timers.get(&Due::PersistClocks).is_none() {
+        if self.timers.get(&Due::PersistClocks).is_none() {
             self.persist_clocks(cx);
         }
     }
 
+    /// Starts writing the clocks, unless a write is pending. An outcome does not identify its write, so two writes must
+    /// never overlap.
     pub(super) fn persist_clocks(&mut self, cx: &mut Context) {
+        if self.persisted.writing.is_some() {
+            return;
+        }
         let clocks = ClocksFile { intents: self.gossip.clock(), events: self.gossip.event_clock() };
         self.persisted.writing = Some(clocks.events);
         self.persisted.intents = clocks.intents;
