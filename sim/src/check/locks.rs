@@ -8,6 +8,7 @@ use lictor_core::id::{CallId, SessionId};
 use lictor_core::io::{Incoming, Notice};
 use lictor_core::time::{Duration, Instant};
 
+use super::replies::is_expected;
 use super::session::DRIFT_PERCENT;
 use super::session_log::Promises;
 use super::{CheckOutcome, Checker};
@@ -79,8 +80,10 @@ impl Locks {
         let model = &world.record.model;
         let mut states = model.states(call.floor, model.applied()).rev();
         match (&call.call.request, reply) {
-            (_, Ok(Response::Renewed(session))) => require!(
-                states.any(|state| state.sessions.get(&id) == Some(session)),
+            (_, Ok(Response::Renewed(_))) => require!(
+                states
+                    .filter_map(|state| state.sessions.get(&id).cloned().map(Response::Renewed))
+                    .any(|expected| is_expected(world, call, reply, &Ok(expected))),
                 "lock/renewal-matches-log",
                 [],
                 "a renewal returned a session that the log did not contain during the call"

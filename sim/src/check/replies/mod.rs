@@ -97,6 +97,7 @@ fn without_newer_fields(reply: &Reply) -> Reply {
         Response::Checks(read) => read.value.iter_mut().for_each(clear),
         Response::HealthOf(read) => read.value.iter_mut().flat_map(|instance| &mut instance.checks).for_each(clear),
         Response::Sessions(read) => read.value.iter_mut().for_each(|session| Arc::make_mut(session).check_lists = None),
+        Response::Renewed(session) => Arc::make_mut(session).check_lists = None,
         Response::Queries(read) => {
             for query in read.value.iter_mut().map(Arc::make_mut) {
                 query.template.remove_empty_tags = false;
@@ -124,7 +125,7 @@ fn oldest_protocol(world: &World, call: &OpenCall) -> Protocol {
 }
 
 /// Returns whether a reply matches the model's in all fields that the agents on the call's path know.
-fn is_expected(world: &World, call: &OpenCall, reply: &Reply, expected: &Reply) -> bool {
+pub(super) fn is_expected(world: &World, call: &OpenCall, reply: &Reply, expected: &Reply) -> bool {
     let oldest = oldest_protocol(world, call);
     agrees(reply, expected)
         || oldest < Protocol::V10 && agrees(&without_newer_fields(reply), &without_newer_fields(expected))
