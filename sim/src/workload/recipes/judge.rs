@@ -152,7 +152,7 @@ impl Judge {
         let was_busy = versions.iter().enumerate().rev().any(|(place, version)| {
             let Some(row) = &version.row else { return false };
             let is_taken = row.holder.is_some() || holders(row).len() as u64 >= self.settings.slots;
-            let starts_delay = |end| row.holder.is_some_and(|holder| model.at(end).session(holder).is_none());
+            let starts_delay = |end| model.at(end).delays.contains_key(key.as_bytes());
             is_taken && versions.get(place + 1).is_none_or(|next| next.index > since || starts_delay(next.index))
         });
 
