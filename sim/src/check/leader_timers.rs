@@ -11,6 +11,7 @@ use lictor_core::api::{Error, Request, Response, session};
 use lictor_core::id::{CallId, Index, SessionId, Term};
 use lictor_core::io::{Incoming, Notice, ServerEvent};
 use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
+use lictor_core::store::{Command, expiry};
 use lictor_core::time::{Duration, Instant};
 
 use super::session::DRIFT_PERCENT;
@@ -45,6 +46,8 @@ pub(crate) struct LeaderTimers {
     blocked: Instant,
     /// The terms whose leaders report that they cannot commit, and therefore propose nothing.
     failing: BTreeSet<Term>,
+    /// The last entry that the leader had applied after its previous step.
+    applied: Index,
     next_search: Instant,
     /// The latest time at which a leader may have renewed each session without its client learning of it.
     renewed: BTreeMap<SessionId, Instant>,
@@ -103,6 +106,15 @@ fn renewed_by(request: &Request) -> Option<SessionId> {
     if let Request::Session(session::Request::Renew { id }) = request { SessionId::parse(id) } else { None }
 }
 
+/// Returns whether a leader waits until this command is applied before it proposes another of its kind.
+fn is_proposed_one_at_a_time(command: &Command) -> bool {
+    match command {
+        Command::EndLockDelays(_) => true,
+        Command::Expiry(command) => matches!(**command, expiry::Command::Advance { .. }),
+        _ => false,
+    }
+}
+
 fn check_delays(world: &World, limits: &Limits) -> CheckOutcome {
     let model = &world.record.model;
     // The end of a delay is retried while the store writes a large change.
@@ -157,7 +169,13 @@ impl Checker for LeaderTimers {
             self.blocked = now;
         }
         let model = &world.record.model;
+        let applied_before = std::mem::replace(&mut self.applied, applied.index);
         if now < self.next_search || applied != raft.log().last() || applied.index != model.applied() {
+            return Ok(());
+        }
+        // The search waits for the next step, in which the leader proposes whatever became due in the meantime.
+        let entries = model.steps(applied_before, applied.index);
+        if entries.iter().filter_map(|entry| entry.command.as_ref()).any(is_proposed_one_at_a_time) {
             return Ok(());
         }
         self.next_search = now + INTERVAL;
