@@ -175,3 +175,22 @@ fn restored_key_keeps_its_remaining_ttl_regardless_of_the_cluster_clock() {
         assert_expires(&mut cluster, start, SECOND * 8, SECOND * 18);
     }
 }
+
+#[test]
+fn key_that_expires_behind_an_uncommitted_expiry_is_deleted_right_after_it() {
+    let mut cluster = Cluster::servers(3);
+    let leader = cluster.run_until_leader();
+    cluster.run(SECOND * 5);
+    for (key, ttl) in [("a", SECOND), ("b", SECOND * 21 / 20)] {
+        let put = ExpiringPut::new(key.into(), "v".into(), 0, PutMode::Set, ttl);
+        cluster.ask(leader, Request::PutWithTtl(Box::new(put))).unwrap();
+    }
+
+    cluster.run(SECOND * 9 / 10);
+    for follower in (1..=3).filter(|host| *host != leader) {
+        cluster.pause(follower, SECOND * 3 / 4);
+    }
+    cluster.run(SECOND * 7 / 10);
+    assert_eq!(cluster.leading_agent().store().kv_len(), 2);
+    assert!(cluster.run_until(SECOND / 5, |cluster| !has_key(cluster)));
+}
