@@ -113,12 +113,15 @@ fn blocked_query_wakes_across_datacenters() {
 #[test]
 fn wait_time_gets_its_jitter_only_once_across_datacenters() {
     let mut cluster = joined_datacenters(2, |_| {});
-    assert_eq!(cluster.put_at(14, "k", "1"), DONE);
+    // Queries of one key would share a forwarded call, and thus its jitter.
+    let keys = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k"];
+    for key in keys {
+        assert_eq!(cluster.put_at(14, key, "1"), DONE);
+    }
     let Ok(Response::KvEntries(read)) = cluster.ask_in(4, "dc2", get("k", Consistency::Default)) else { panic!() };
     let wait = SECOND * sweep(16, 32);
     let read = ReadOptions { index: read.meta.index, wait: Some(wait), ..ReadOptions::default() };
-    let query = kv::Request::Get { key: "k".into(), read };
-    let calls: Vec<CallId> = (0..20).map(|_| cluster.call_in(4, "dc2", query.clone())).collect();
+    let calls = keys.map(|key| cluster.call_in(4, "dc2", kv::Request::Get { key: key.into(), read: read.clone() }));
     cluster.run(wait + wait / 16 + SECOND / 10);
     for call in calls {
         assert_eq!(value(&cluster.take_reply(call).expect("the wait time is over").1).as_deref(), Some("1"));
