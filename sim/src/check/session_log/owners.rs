@@ -30,6 +30,17 @@ impl Owners {
         self.newest.insert(name, config.id);
     }
 
+    /// Records the agents of a second cluster that have the name of a stopped agent.
+    pub(super) fn observe_neighbor(&mut self, world: &World) {
+        let Some(neighbor) = world.border.neighbor() else { return };
+        for (host, _) in neighbor.agents() {
+            let config = &neighbor.hosts[host].config;
+            if world.agents().all(|(own, _)| world.hosts[own].config.name != config.name) {
+                self.handle_start(config);
+            }
+        }
+    }
+
     pub(super) fn handle_call(world: &World, call: &OpenCall) {
         if let Request::Session(session::Request::Destroy { id }) = &call.call.request {
             world.record.shared.lock::<Requested>().0.extend(SessionId::parse(id));
@@ -37,6 +48,9 @@ impl Owners {
     }
 
     pub(super) fn handle_answer(&mut self, world: &World, call: &OpenCall, answer: &Answer) {
+        // A stalled agent may still execute a call whose client has given up. No checker sees that call arrive.
+        Self::handle_call(world, call);
+
         let Answer::Reply(Ok(Response::SessionCreated(id))) = answer else { return };
         if call.remote.is_some() || call.call.datacenter.is_some() || !call.call.request.means_this_agent() {
             return;
