@@ -18,9 +18,23 @@ pub(crate) struct Lookahead(Option<Ahead>);
 
 #[derive(Debug)]
 struct Ahead {
-    /// The point at which `store` was cloned from the real store, as the leader's term and the real store's index.
-    base: (Term, Index),
+    base: Base,
     store: Store,
+}
+
+/// The point at which the real store was copied.
+#[derive(Debug, PartialEq, Eq)]
+struct Base {
+    term: Term,
+    index: Index,
+    /// The store's size. It shrinks without a log entry while the rows of a deleted tree are swept.
+    bytes: u64,
+}
+
+impl Base {
+    fn of(term: Term, store: &Store) -> Self {
+        Self { term, index: store.index(), bytes: store.stored_bytes() }
+    }
 }
 
 impl Lookahead {
@@ -33,7 +47,7 @@ impl Lookahead {
         entries_from: impl FnOnce(Index) -> I,
     ) -> &Store {
         self.drop_outdated(term, store);
-        let ahead = self.0.get_or_insert_with(|| Ahead { base: (term, store.index()), store: store.clone() });
+        let ahead = self.0.get_or_insert_with(|| Ahead { base: Base::of(term, store), store: store.clone() });
         for entry in entries_from(ahead.store.index().next()) {
             let command = match &entry.payload {
                 Payload::Command(bytes) => Command::decode(bytes, crate::protocol::Protocol::NEWEST).ok(),
@@ -48,8 +62,49 @@ impl Lookahead {
     }
 
     /// Drops the lookahead copy of the store if the term or the real store has changed since the copy was made. An
-    /// outdated copy would keep old rows in memory.
+    /// outdated copy would keep old rows in memory, and count them towards the quota.
     pub(crate) fn drop_outdated(&mut self, term: Term, store: &Store) {
-        self.0.take_if(|ahead| ahead.base != (term, store.index()));
+        self.0.take_if(|ahead| ahead.base != Base::of(term, store));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::store::kv::{self, Sweeping};
+
+    const SWEEPING: Sweeping = Sweeping { large_change: 2, rows: 2 };
+
+    fn with_deleted_tree() -> Store {
+        let mut store = Store::default();
+        store.sweep(SWEEPING);
+        for number in 0..10 {
+            let key = format!("tree/{number}").into();
+            let put = kv::Command::Put { key, value: vec![0; 1_000].into(), flags: 0, mode: kv::Mode::Set };
+            store.apply(store.index().next(), put.into());
+        }
+        store.apply(store.index().next(), kv::Command::DeleteTree { prefix: "tree/".into() }.into());
+        store
+    }
+
+    #[test]
+    fn copy_shrinks_when_the_store_is_swept() {
+        let mut store = with_deleted_tree();
+        let mut lookahead = Lookahead::default();
+        let before = lookahead.store(Term(1), &store, |_| [].iter()).stored_bytes();
+
+        while store.sweep(SWEEPING) {}
+        assert!(store.stored_bytes() < before);
+        assert_eq!(lookahead.store(Term(1), &store, |_| [].iter()).stored_bytes(), store.stored_bytes());
+    }
+
+    #[test]
+    fn copy_of_an_unchanged_store_is_reused() {
+        let store = with_deleted_tree();
+        let mut lookahead = Lookahead::default();
+        let log = [Entry { index: store.index().next(), term: Term(1), payload: Payload::Noop }];
+        lookahead.store(Term(1), &store, |_| log.iter());
+
+        assert_eq!(lookahead.store(Term(1), &store, |_| [].iter()).index(), log[0].index);
     }
 }
