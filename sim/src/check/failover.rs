@@ -108,6 +108,11 @@ impl Checker for Failover {
     }
 
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
+        // After a stall, a leader can propose a write and step down in one step.
+        if world.agent(call.host).is_some_and(|agent| agent.raft().is_leader()) {
+            self.led.insert(call.host, world.now());
+        }
+
         let is_upgraded = world.record.model.latest().protocol >= Protocol::V11
             && world.hosts.iter().all(|host| host.config.protocol >= Protocol::V11);
         self.upgraded = is_upgraded.then(|| self.upgraded.unwrap_or(world.now()));
