@@ -68,13 +68,13 @@ impl Checker for Catalog {
         Ok(())
     }
 
-    fn handle_call(&mut self, _: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
-        self.note_request(&call.call.request);
+    fn handle_request(&mut self, _: &mut World, _: usize, request: &Request) -> CheckOutcome {
+        self.note_request(request);
         Ok(())
     }
 
     fn handle_answer(&mut self, _: &mut World, _: CallId, call: &OpenCall, _: &Answer) -> CheckOutcome {
-        // `handle_call` does not see a call that is routed through another datacenter.
+        // `handle_request` does not see a call that is routed through another datacenter.
         if call.remote.is_some() {
             self.note_request(&call.call.request);
         }

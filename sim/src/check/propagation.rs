@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::agent::Agent;
+use lictor_core::api::Request;
 use lictor_core::api::catalog::Service;
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::gossip::Status;
@@ -206,8 +207,8 @@ impl Checker for Propagation {
     }
 
     /// Gives anti-entropy the time to undo a client's direct write to an agent's node.
-    fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
-        for node in written_nodes(&open.call.request) {
+    fn handle_request(&mut self, world: &mut World, _: usize, request: &Request) -> CheckOutcome {
+        for node in written_nodes(request) {
             if let Some(host) = world.hosts.iter().position(|host| host.config.name.eq_ignore_ascii_case(node)) {
                 self.excuse([host], world.now() + world.hosts[host].config.local.sync_interval * 9 / 4);
             }
@@ -216,8 +217,8 @@ impl Checker for Propagation {
     }
 
     /// Covers the writes that were delayed, or routed through another datacenter.
-    fn handle_answer(&mut self, world: &mut World, id: CallId, open: &OpenCall, _: &Answer) -> CheckOutcome {
-        self.handle_call(world, id, open)
+    fn handle_answer(&mut self, world: &mut World, _: CallId, open: &OpenCall, _: &Answer) -> CheckOutcome {
+        self.handle_request(world, open.host, &open.call.request)
     }
 
     fn handle_outputs(&mut self, world: &mut World, _: usize) -> CheckOutcome {

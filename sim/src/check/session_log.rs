@@ -127,8 +127,12 @@ impl Checker for SessionLog {
         self.follow(world)
     }
 
+    fn handle_request(&mut self, world: &mut World, _: usize, request: &Request) -> CheckOutcome {
+        Owners::handle_request(world, request);
+        Ok(())
+    }
+
     fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
-        Owners::handle_call(world, call);
         follow_renewal(world, call, false)
     }
 

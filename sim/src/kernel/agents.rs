@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lictor_core::agent::Agent;
+use lictor_core::api::Request;
 use lictor_core::id::CallId;
 use lictor_core::io::{self, Incoming, Input, Notice, Outgoing, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
@@ -133,7 +134,8 @@ impl World {
         let rest = !target.inbox.is_empty();
         for input in &inputs {
             match input {
-                Incoming::Input(Input::Call { id, .. }) | Incoming::ExtendedCall(id, ..) => self.call_enters(*id)?,
+                Incoming::Input(Input::Call { id, call }) => self.call_enters(host, *id, &call.request)?,
+                Incoming::ExtendedCall(id, call, _) => self.call_enters(host, *id, &call.request)?,
                 Incoming::Input(Input::CheckDone { id, finding }) => {
                     let event = CheckRunEvent::Finished(*id, finding);
                     self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
@@ -214,13 +216,16 @@ impl World {
     }
 
     /// Records that an agent receives a call.
-    fn call_enters(&mut self, id: CallId) -> CheckOutcome {
-        let now = self.now;
-        let Some(call) = self.calls.feed(id) else { return Ok(()) };
+    fn call_enters(&mut self, host: usize, id: CallId, request: &Request) -> CheckOutcome {
+        let call = self.calls.feed(id).cloned();
+        // Checkers prefer the client's own request to its HTTP translation.
+        let request = call.as_ref().map_or(request, |open| &open.call.request);
+        self.each_checker(|checker, world| checker.handle_request(world, host, request))?;
+
+        let Some(call) = call else { return Ok(()) };
         if let Some(op) = call.op {
-            self.record.history[op].fed = Some(now);
+            self.record.history[op].fed = Some(self.now);
         }
-        let call = call.clone();
         self.each_checker(|checker, world| checker.handle_call(world, id, &call))
     }
 

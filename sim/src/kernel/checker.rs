@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use lictor_core::api::Request;
 use lictor_core::id::CallId;
 use lictor_core::io::{Incoming, Notice};
 use lictor_core::rpc::Envelope;
@@ -75,6 +76,13 @@ pub trait Checker: fmt::Debug + Send {
 
     /// Inspects a call when it reaches an agent. Calls that the published view answers never reach the agent.
     fn handle_call(&mut self, _world: &mut World, _id: CallId, _call: &OpenCall) -> CheckOutcome {
+        Ok(())
+    }
+
+    /// Inspects a client's request when it reaches an agent. Unlike `handle_call`, this includes the requests whose
+    /// clients have given up while the agent was stalled. They still take effect.
+    #[doc(hidden)]
+    fn handle_request(&mut self, _world: &mut World, _host: usize, _request: &Request) -> CheckOutcome {
         Ok(())
     }
 

@@ -218,11 +218,10 @@ fn folder<'a>(key: &'a [u8], start: usize, separator: &[u8]) -> &'a [u8] {
 }
 
 impl Checker for Decisions {
-    fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
-        let is_set =
-            matches!(call.call.request, Request::Agent(agent::Request::SetToken { which: AgentToken::Default, .. }));
-        if is_set || world.hosts[call.host].config.acl.token.is_some() {
-            self.with_default_token.insert(call.host);
+    fn handle_request(&mut self, world: &mut World, host: usize, request: &Request) -> CheckOutcome {
+        let is_set = matches!(request, Request::Agent(agent::Request::SetToken { which: AgentToken::Default, .. }));
+        if is_set || world.hosts[host].config.acl.token.is_some() {
+            self.with_default_token.insert(host);
         }
         Ok(())
     }

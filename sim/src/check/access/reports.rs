@@ -15,7 +15,7 @@ use lictor_core::api::acl::ANONYMOUS;
 use lictor_core::api::catalog::{self, Check, Registration};
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::config::DefaultPolicy;
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::store::Command;
 use lictor_core::time::Instant;
@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use super::{Ledger, states_around};
 use crate::check::{CheckOutcome, Checker};
-use crate::kernel::{OpenCall, World};
+use crate::kernel::World;
 use crate::require;
 
 /// The checker of one datacenter.
@@ -96,8 +96,8 @@ impl Reports {
 }
 
 impl Checker for Reports {
-    fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
-        if let Request::Catalog(catalog::Request::RegisterKeepingNode(registration)) = &call.call.request
+    fn handle_request(&mut self, world: &mut World, _: usize, request: &Request) -> CheckOutcome {
+        if let Request::Catalog(catalog::Request::RegisterKeepingNode(registration)) = request
             && looks_like_report(registration)
         {
             world.record.shared.lock::<Imitated>().0.insert(registration.node.id.clone());

@@ -337,8 +337,8 @@ impl Checker for Bystanders {
         if world.leader() == Some(host) { self.check_failures(world, host) } else { self.check_staleness(world, host) }
     }
 
-    fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
-        self.note_request(world.now(), &call.call.request);
+    fn handle_request(&mut self, world: &mut World, _: usize, request: &Request) -> CheckOutcome {
+        self.note_request(world.now(), request);
         Ok(())
     }
 

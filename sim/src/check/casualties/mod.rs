@@ -20,6 +20,7 @@ mod quorum;
 use std::collections::BTreeMap;
 
 use lictor_core::agent::Agent;
+use lictor_core::api::Request;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
 use lictor_core::id::CallId;
 use lictor_core::io::{Incoming, Input};
@@ -155,14 +156,14 @@ impl Checker for Casualties {
         self.instances.check(&sample)
     }
 
-    fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
-        let nodes = written_nodes(&call.call.request);
+    fn handle_request(&mut self, world: &mut World, _: usize, request: &Request) -> CheckOutcome {
+        let nodes = written_nodes(request);
         self.written.extend(nodes.into_iter().map(|node| (node.to_lowercase(), world.now())));
         Ok(())
     }
 
     /// Covers the writes that were delayed, or routed through another datacenter.
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, _: &Answer) -> CheckOutcome {
-        self.handle_call(world, id, call)
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, _: &Answer) -> CheckOutcome {
+        self.handle_request(world, call.host, &call.call.request)
     }
 }

@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use lictor_core::agent::Agent;
 use lictor_core::api::{Request, agent};
 use lictor_core::gossip::{Gossip, Name, State};
-use lictor_core::id::CallId;
 use lictor_core::io::{Incoming, Input, Notice, PoolEvent};
 
 use super::broadcasts::Broadcasts;
@@ -21,7 +20,7 @@ use super::step::{Snapshot, Step, Traffic};
 use super::suspicions::Suspicions;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
-use crate::kernel::{OpenCall, World};
+use crate::kernel::World;
 use crate::require;
 
 /// The number of agents that are observed. The cost of each grows with the size of the pool.
@@ -100,9 +99,9 @@ impl Checker for Protocol {
         Ok(())
     }
 
-    fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
-        let node = match &call.call.request {
-            Request::Agent(agent::Request::Leave) => &world.hosts[call.host].config.name,
+    fn handle_request(&mut self, world: &mut World, host: usize, request: &Request) -> CheckOutcome {
+        let node = match request {
+            Request::Agent(agent::Request::Leave) => &world.hosts[host].config.name,
             Request::Agent(agent::Request::ForceLeave { node, .. }) => node,
             _ => return Ok(()),
         };

@@ -41,16 +41,13 @@ impl Owners {
         }
     }
 
-    pub(super) fn handle_call(world: &World, call: &OpenCall) {
-        if let Request::Session(session::Request::Destroy { id }) = &call.call.request {
+    pub(super) fn handle_request(world: &World, request: &Request) {
+        if let Request::Session(session::Request::Destroy { id }) = request {
             world.record.shared.lock::<Requested>().0.extend(SessionId::parse(id));
         }
     }
 
     pub(super) fn handle_answer(&mut self, world: &World, call: &OpenCall, answer: &Answer) {
-        // A stalled agent may still execute a call whose client has given up. No checker sees that call arrive.
-        Self::handle_call(world, call);
-
         let Answer::Reply(Ok(Response::SessionCreated(id))) = answer else { return };
         if call.remote.is_some() || call.call.datacenter.is_some() || !call.call.request.means_this_agent() {
             return;
