@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
 use bytes::{Buf, Bytes};
@@ -51,14 +51,23 @@ struct Arrival {
     client: Arc<Client>,
 }
 
+/// The state that a handler shares with its server.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    /// The number of requests that were refused with status 403.
+    pub(crate) refused: AtomicU64,
+    /// Whether the server is draining. A connection notices that only when its task next waits, which may be after
+    /// another response.
+    pub(crate) is_draining: AtomicBool,
+}
+
 /// The state for handling requests, shared by all connections.
 pub(crate) struct Handler {
     api: Api,
     context: Context,
     lists: Coalescer,
     endpoints: Endpoints,
-    /// The number of requests that were refused with status 403.
-    refused: Arc<AtomicU64>,
+    shared: Arc<Shared>,
     /// The limits for a request body that holds a key's value.
     value_limits: request_body::Limits,
     /// The limits for a request body that holds a transaction.
@@ -86,7 +95,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
 }
 
 impl Handler {
-    pub(crate) fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(call: Backend, options: &Options, hooks: Hooks, shared: Arc<Shared>) -> Self {
         let limits = request_body::Limits { bytes: BODY_BYTES, stall: options.body_stall };
         let budgets = Budgets::within(options.acl_datacenter.is_some().then(|| call.clone()), hooks.memory_limit);
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
@@ -111,7 +120,7 @@ impl Handler {
             ui: Ui::new(&ui_call, options, &hooks),
             context: Context { call, hooks, budgets, limits, has_acl: options.acl_datacenter.is_some() },
             endpoints: Endpoints::new(options),
-            refused,
+            shared,
             value_limits: request_body::Limits { bytes: options.value_bytes, ..limits },
             txn_limits: request_body::Limits { bytes: options.txn_bytes, ..limits },
             headers: headers.collect(),
@@ -165,7 +174,7 @@ impl Handler {
         let served = Served::new(method, route, &response, start);
         self.context.hooks.served(&served);
         if response.status() == StatusCode::FORBIDDEN {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            self.shared.refused.fetch_add(1, Ordering::Relaxed);
         }
         let logged = Logged { method, uri, token: token.as_deref(), client: &arrival.client };
         self.log.write(logged, &response, served.duration);
@@ -173,7 +182,7 @@ impl Handler {
             response.headers_mut().insert(name, value.clone());
         }
         arrival.client.set_streaming(response::is_live(&response));
-        if arrival.client.is_draining() {
+        if arrival.client.is_draining() || self.shared.is_draining.load(Ordering::Relaxed) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         // The UI's pages mix secrets with text from the request, so their compressed size could reveal the secrets.

@@ -3,7 +3,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::connection_limit::{
     Admitted, ConnectionSlots, Connections, Place, RESERVE_TIMEOUT, URGENT_TIMEOUT, evicted,
 };
 use crate::connection_memory::release_read_buffer;
-use crate::handler::Handler;
+use crate::handler::{Handler, Shared};
 use crate::header_timer::HeaderTimer;
 use crate::hooks::Hooks;
 use crate::listener::{Accepted, Handshake, Listener};
@@ -68,7 +68,7 @@ enum Phase {
 #[derive(Debug)]
 pub struct Server {
     stop: watch::Sender<Phase>,
-    refused: Arc<AtomicU64>,
+    shared: Arc<Shared>,
     connections: Connections,
     listeners: JoinSet<JoinSet<()>>,
     /// The connections of the listeners that have stopped accepting.
@@ -101,9 +101,9 @@ impl Server {
     }
 
     fn serve(listeners: Vec<Listener>, options: &Options, hooks: Hooks, call: Backend) -> Self {
-        let refused = Arc::<AtomicU64>::default();
+        let shared = Arc::<Shared>::default();
         let head_bytes = hooks.memory_limit.map_or(HEAD_BYTES, |limit| (limit / 4).min(HEAD_BYTES as u64) as usize);
-        let handler = Arc::new(Handler::new(call, options, hooks, Arc::clone(&refused)));
+        let handler = Arc::new(Handler::new(call, options, hooks, Arc::clone(&shared)));
         let mut builder = http1::Builder::new();
         builder
             .header_read_timeout(options.header_timeout)
@@ -156,14 +156,14 @@ impl Server {
             };
             running.spawn(accept(listener, slots.clone(), stop.subscribe(), connection));
         }
-        Self { stop, refused, connections: Connections(slots), listeners: running, remaining: Vec::new() }
+        Self { stop, shared, connections: Connections(slots), listeners: running, remaining: Vec::new() }
     }
 
     /// Returns the number of requests that have been rejected with status 403. The cause is either a missing permission
     /// or a forbidden origin.
     #[must_use]
     pub fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+        self.shared.refused.load(Ordering::Relaxed)
     }
 
     /// Returns a handle to the server's connection counts.
@@ -178,6 +178,7 @@ impl Server {
     /// New connections wait for a process that holds [duplicates](Listener::duplicate) of the sockets, so the files of
     /// Unix sockets stay. The caller must end the blocking queries, and then call [`shutdown`](Self::shutdown).
     pub async fn drain(&mut self, limit: Duration) {
+        self.shared.is_draining.store(true, Ordering::Relaxed);
         self.stop.send_replace(Phase::Draining);
         let _ = timeout(limit, self.connections_ended()).await;
     }

@@ -24,6 +24,7 @@ use client::{Client, Server};
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Error, Read, ReadMeta, Reply, Request, Response};
 use lictor_core::id::Index;
+use tokio::sync::Notify;
 
 /// A mock backend that returns the same entry for every call.
 async fn one_entry(_: Call) -> Reply {
@@ -242,6 +243,31 @@ async fn shutdown_closes_idle_connections_and_cancels_blocked_requests() {
     assert!(idle.read().await.is_none());
     assert!(blocked.read().await.is_none());
     assert_eq!(waiting.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
+async fn response_that_is_ready_when_draining_begins_ends_its_connection() {
+    let (arrived, released) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let signals = (arrived.clone(), released.clone());
+    let mut server = Server::start(move |_| {
+        let (arrived, released) = signals.clone();
+        async move {
+            arrived.notify_one();
+            released.notified().await;
+            Ok(Response::Done(true))
+        }
+    });
+    let mut client = server.client();
+    assert_eq!(client.get("/").await.header("connection"), None);
+    client.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1").await;
+    arrived.notified().await;
+
+    // The test has one thread, so the connection's task finds the reply and the drain in the same poll.
+    released.notify_one();
+    server.drain().await;
+    let answer = client.read().await.expect("an answer");
+    assert_eq!((answer.status, answer.header("connection")), (200, Some("close")));
+    assert!(client.read().await.is_none());
 }
 
 #[tokio::test]

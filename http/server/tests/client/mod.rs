@@ -51,6 +51,10 @@ impl Server {
         Client { stream: TcpStream::from_std(stream).unwrap(), unread: Vec::new() }
     }
 
+    pub(crate) async fn drain(&mut self) {
+        self.server.drain(TIMEOUT).await;
+    }
+
     pub(crate) async fn shutdown(self, grace: Duration) {
         self.server.shutdown(grace).await;
     }
