@@ -144,9 +144,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn remembered_writes_are_bounded_and_never_accepted_twice() {
-        // The short form exceeds the limit per agent, and the long form exceeds the total limit.
-        let (agents, each) = lictor_test_require::sweep((1_u64, 70_000_u64), (40, 40_000));
+    fn writes_beyond_the_limit_per_agent_are_never_accepted_twice() {
+        assert_bounded_and_accepted_once(1, 70_000);
+    }
+
+    #[test]
+    fn writes_beyond_the_total_limit_are_never_accepted_twice() {
+        if lictor_test_require::require_full_size("remembers over a million writes") {
+            assert_bounded_and_accepted_once(40, 40_000);
+        }
+    }
+
+    fn assert_bounded_and_accepted_once(agents: u64, each: u64) {
         let mut taken = SeenWrites::default();
         let origin = |agent| (PeerId::numbered(agent), agent);
         for id in 1..=each {
