@@ -169,6 +169,8 @@ pub(super) struct Sync {
     comparison: Option<Comparison>,
     /// Whether the agent's last comparison with the catalog succeeded. A failed catalog write also clears this flag.
     is_consistent: bool,
+    /// Whether a new leader became known while requests were pending. Their failure says nothing about that leader.
+    predates_leader: bool,
     /// Whether the current failure has already been reported.
     unreachable_reported: bool,
     /// Whether the servers rejected a write in the current sync period (first flag) and in the previous one (second
@@ -201,6 +203,7 @@ impl Sync {
             writes: BTreeMap::new(),
             comparison: None,
             is_consistent: false,
+            predates_leader: false,
             unreachable_reported: false,
             refused: (false, false),
             splits_checks: false,
@@ -411,6 +414,9 @@ impl Sync {
         if self.comparison.is_some() {
             return SyncAction::Wait;
         }
+        if self.writes.is_empty() {
+            self.predates_leader = false;
+        }
         if now >= self.next_comparison {
             if !self.writes.is_empty() {
                 return SyncAction::Wait;
@@ -613,6 +619,9 @@ impl Sync {
             self.next_comparison = retry_at;
         }
         self.is_consistent = false;
+        if self.predates_leader {
+            self.compare_soon(now, rng);
+        }
         let was_reported = std::mem::replace(&mut self.unreachable_reported, true);
         (!was_reported).then_some(error)
     }
@@ -631,16 +640,16 @@ impl Sync {
     }
 
     /// Schedules an earlier retry of a failed sync, because a leader is available again. A random delay keeps the
-    /// agents from all retrying together.
+    /// agents from all retrying together. A pending request gets the same early retry if it fails later.
     pub(super) fn handle_new_leader(&mut self, now: Instant, rng: &mut Rng) {
+        self.predates_leader = self.comparison.is_some() || !self.writes.is_empty();
         if !self.is_consistent && self.comparison.is_none() {
-            let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
-            self.next_comparison = self.next_comparison.min(soon);
+            self.compare_soon(now, rng);
         }
     }
 
-    /// Schedules a comparison after a short random delay, because the catalog has changed. A comparison that is already
-    /// in progress is discarded, because it may have read the old catalog.
+    /// Schedules a comparison after a short random delay. A comparison that is already in progress is discarded, because
+    /// it may have read an outdated catalog.
     pub(super) fn compare_soon(&mut self, now: Instant, rng: &mut Rng) {
         let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
         self.comparison = None;

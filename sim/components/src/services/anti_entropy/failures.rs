@@ -76,9 +76,13 @@ impl Agent {
     }
 
     /// Makes the pending request described by `line` fail with `error`. If `error` is `None`, the request times out
-    /// instead.
+    /// instead. Sometimes a new leader appears first, which must shorten the delay of the retry.
     fn fail(&mut self, line: &str, error: Option<&Error>) -> CheckOutcome {
         let failed = self.take(line)?;
+        let has_new_leader = self.rng.one_in(3);
+        if has_new_leader {
+            self.local.handle_new_leader(self.now);
+        }
         let mut late = std::mem::take(&mut self.pending);
         if let Some(error) = error {
             self.local.handle_answer(self.now, failed.number, Err(error.clone()));
@@ -91,6 +95,9 @@ impl Agent {
         // Replies to abandoned requests must be ignored.
         late.iter().for_each(|late| self.local.handle_answer(self.now, late.number, Ok(Response::Done(true))));
         self.next_comparison = (self.now + RETRY, self.now + RETRY + RETRY * self.scale);
+        if has_new_leader {
+            self.hasten(Duration::ZERO, STAGGER * self.scale);
+        }
         self.expect_no_request()
     }
 
