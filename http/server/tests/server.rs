@@ -247,7 +247,8 @@ async fn shutdown_closes_idle_connections_and_cancels_blocked_requests() {
 
 #[tokio::test]
 async fn response_that_is_ready_when_draining_begins_ends_its_connection() {
-    let (arrived, released) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let arrived = Arc::new(Notify::new());
+    let released = Arc::new(Notify::new());
     let signals = (arrived.clone(), released.clone());
     let mut server = Server::start(move |_| {
         let (arrived, released) = signals.clone();
