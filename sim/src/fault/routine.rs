@@ -66,7 +66,8 @@ fault! {
     Bandwidth("bandwidth", "limited bandwidth", Nothing) {
         /// Affected host.
         target: Target = Target::Follower,
-        /// Inbound bandwidth from other agents in bytes per second, excluding gossip.
+        /// Inbound bandwidth from other agents in bytes per second. Gossip does not count, but waits behind other
+        /// messages on a link that keeps order.
         bytes_per_s: u64 = 24_000,
         /// Time until the agent restarts. If 0, the agent keeps running.
         down_ms: u64 = 0,

@@ -61,6 +61,16 @@ struct Link {
     held_until: Instant,
     /// Arrival time of the last in-order message.
     last: Instant,
+    /// The time until which new messages wait behind a late one, on a link that keeps order. The fault that delayed that
+    /// message may have ended long before.
+    queued_until: Instant,
+}
+
+impl Link {
+    /// Returns the time until which new messages wait.
+    fn waits_until(&self) -> Instant {
+        self.held_until.max(self.queued_until)
+    }
 }
 
 /// Loss, duplication and delay of messages during a fault.
@@ -90,6 +100,7 @@ impl Net {
                 extra: Duration::ZERO,
                 held_until: Instant::ZERO,
                 last: Instant::ZERO,
+                queued_until: Instant::ZERO,
             })
             .collect();
         Self {
@@ -137,7 +148,7 @@ impl Net {
         }
         *busy_until = now.max(*busy_until) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / *rate);
         let through = *busy_until;
-        self.send(through, from, to, bytes)
+        self.send_at(now, through, from, to, bytes)
     }
 
     /// Limits a host's inbound frames to `rate` bytes per second. `None` removes the limit.
@@ -156,7 +167,7 @@ impl Net {
     /// Returns whether the network delivers all messages with normal latency. `is_old` receives the time at which a
     /// fault ended, and returns true if that fault is old enough to ignore.
     pub(crate) fn is_sound(&self, is_old: impl Fn(Instant) -> bool) -> bool {
-        let is_clear = |link: &Link| link.blocked == 0 && link.extra.is_zero() && is_old(link.held_until);
+        let is_clear = |link: &Link| link.blocked == 0 && link.extra.is_zero() && is_old(link.waits_until());
         self.plan.loss_ppm + self.plan.damage_ppm == 0
             && self.lossy_phases.is_empty()
             && self.narrow.is_empty()
@@ -173,7 +184,7 @@ impl Net {
             let link = &self.links[from * self.hosts + to];
             link.blocked == 0
                 && link.extra.is_zero()
-                && link.held_until <= now
+                && link.waits_until() <= now
                 && !self.throttled.contains_key(&to)
                 && self.blocked_ports.iter().all(|(host, _)| *host != to)
                 && self.narrow.iter().all(|narrow| narrow.from != from)
@@ -187,6 +198,11 @@ impl Net {
 
     /// Sends a message of `bytes` bytes, and returns whether and when it arrives.
     pub(crate) fn send(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
+        self.send_at(now, now, from, to, bytes)
+    }
+
+    /// Sends a message that enters its link at `departure`.
+    fn send_at(&mut self, now: Instant, departure: Instant, from: usize, to: usize, bytes: usize) -> Fate {
         let sum = |base: u32, of: fn(&LossyNetwork) -> u32, lossy_phases: &[LossyNetwork]| {
             lossy_phases.iter().map(of).fold(base, u32::saturating_add)
         };
@@ -201,12 +217,17 @@ impl Net {
             }
             slower += narrow.byte * u32::try_from(bytes).unwrap_or(u32::MAX);
         }
-        let now = now + slower.min(MAX_NARROW_DELAY);
+        let departure = departure + slower.min(MAX_NARROW_DELAY);
         let duplicate = sum(self.plan.duplicate_ppm, |w| w.duplicate_ppm, &self.lossy_phases);
-        let first = Some(self.arrival(now, from, to));
-        let mut second = self.rng.chance_ppm(duplicate).then(|| self.arrival(now, from, to));
+        let first = Some(self.arrival(departure, from, to));
+        let mut second = self.rng.chance_ppm(duplicate).then(|| self.arrival(departure, from, to));
         if let Some(after) = self.duplications.first() {
             second = first.map(|first| first + *after);
+        }
+
+        let link = &mut self.links[from * self.hosts + to];
+        if self.plan.in_order && link.last > now + link.latency + Duration::from_micros(self.plan.jitter_us) {
+            link.queued_until = link.last;
         }
         Fate { arrivals: [first, second], damaged: self.rng.chance_ppm(self.plan.damage_ppm) }
     }
@@ -452,6 +473,30 @@ mod tests {
             last = at;
         }
         assert!(net.send(Instant::ZERO, 1, 0, 10).arrivals[0].unwrap() < until, "the way back is open");
+    }
+
+    #[test]
+    fn link_is_not_clear_while_messages_wait_behind_those_of_an_ended_fault() {
+        let faults: [fn(&mut Net); 4] = [
+            |net| net.throttle(1, Some(100)),
+            |net| net.slow_down(0, Duration::from_secs(1)),
+            |net| net.narrow(Narrow { from: 0, above: 0, loss_ppm: 0, byte: Duration::from_millis(10) }),
+            |net| net.hold(&[(0, 1)], Instant::from_millis(1_000)),
+        ];
+        for (fault, in_order) in faults.into_iter().flat_map(|fault| [(fault, true), (fault, false)]) {
+            let mut net = Net::new(&NetworkPlan { in_order, ..plan() }, 2, Rng::seeded(6));
+            fault(&mut net);
+            net.send_frame(Instant::ZERO, 0, 1, 100);
+            net.heal();
+
+            for (millis, waits) in [(500, in_order), (1_010, false), (1_011, false)] {
+                let now = Instant::from_millis(millis);
+                let arrival = net.send(now, 0, 1, 10).arrivals[0].unwrap();
+                assert_eq!(arrival.since(now) > Duration::from_millis(1), waits, "at {now}");
+                assert_eq!(net.is_loss_free(now, 0, 1), !waits, "at {now}");
+                assert_eq!(net.is_sound(|end| end <= now), !waits, "at {now}");
+            }
+        }
     }
 
     #[test]
