@@ -247,8 +247,10 @@ impl World {
         let show =
             |state: Option<State>| state.map_or_else(|| "no readable state".to_owned(), |state| state.to_string());
         if let (Some(before), Some(after)) = (before, after) {
+            // A disk that loses a truncation restores a longer log.
+            let highest = before.end.max(self.record.raft.discarded_end(target.server));
             require!(
-                after.end <= before.end && after.term <= before.term,
+                after.end <= highest && after.term <= before.term,
                 "disk/lie-adds-nothing",
                 [Server(target.server), Disk],
                 "the state of {} advanced when its disk skipped syncs and lost power: it had {before}, and now has \

@@ -87,6 +87,8 @@ pub(super) struct Server {
     pub(super) commit: Index,
     /// The complete log. Entries that the snapshot covers are copied from the committed log.
     pub(super) log: Vec<Mark>,
+    /// The highest end of a log that the server has truncated, or replaced with a snapshot.
+    pub(super) discarded_end: Position,
     /// The last index that the snapshot covers.
     pub(super) base: Index,
     /// The configurations in the log, in order.
@@ -122,6 +124,14 @@ impl Server {
     /// its last contents.
     pub(super) fn has_on_disk(&self, at: usize, mark: Mark) -> bool {
         self.log.get(at) == Some(&mark) && self.durable.0 as usize > at || self.emptied_log.get(at) == Some(&mark)
+    }
+
+    /// Records that the server is about to discard the end of its log.
+    pub(super) fn note_discard(&mut self) {
+        if let Some(last) = self.log.last() {
+            let end = Position { index: Index(self.log.len() as u64), term: last.term };
+            self.discarded_end = self.discarded_end.max(end);
+        }
     }
 
     /// Truncates the log to its first `length` entries.

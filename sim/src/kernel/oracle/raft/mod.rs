@@ -133,6 +133,11 @@ impl Watcher {
         Index(self.committed.len() as u64)
     }
 
+    /// Returns the highest end of a log that a server has truncated, or replaced with a snapshot.
+    pub(crate) fn discarded_end(&self, number: usize) -> Position {
+        self.servers[number].discarded_end
+    }
+
     /// Records that a server has started from its disk. Returns the newly committed indexes.
     pub(crate) fn started(
         &mut self,
@@ -160,6 +165,7 @@ impl Watcher {
             promised: persisted.promised,
             durable: Index(persisted.log.len() as u64),
             log: persisted.log,
+            discarded_end: persisted.discarded_end,
             configurations: persisted.configurations,
             base: persisted.base.min(log.base().index),
             ..Server::default()
@@ -372,6 +378,7 @@ impl Watcher {
         );
         self.installs += 1;
         self.cut_off += server.log.len().saturating_sub(length) as u64;
+        server.note_discard();
         server.replace(&self.committed[..length], &self.committed_configurations);
         Ok(())
     }
@@ -402,6 +409,7 @@ impl Watcher {
                 server.log.len()
             );
             self.cut_off += (server.log.len() - agreed) as u64;
+            server.note_discard();
             server.cut(agreed);
         }
         for at in agreed..length {

@@ -193,6 +193,31 @@ fn delayed_leader_does_not_need_entries_from_later_terms() {
 }
 
 #[test]
+fn only_ends_that_a_server_has_discarded_are_remembered() {
+    let long = log(&[1, 1, 1]);
+    let grown = || {
+        let mut watcher = led();
+        watcher.stepped(2, &status("follower", 1, 0, &long), &of(&long)).unwrap();
+        watcher
+    };
+
+    let (mut truncated, short) = (grown(), log(&[2]));
+    truncated.stepped(2, &status("follower", 2, 0, &short), &of(&short)).unwrap();
+    truncated.stopped(2, &kept(2, None, &short)).unwrap();
+    truncated.started(2, &status("follower", 2, 0, &short), &of(&short)).unwrap();
+    assert_eq!(truncated.discarded_end(2), at(4, 1));
+
+    let mut replaced = grown();
+    let installed = Status { last: at(3, 2), ..status("follower", 2, 3, &[]) };
+    replaced.stepped(2, &installed, &TestLog(at(3, 2), &[], None)).unwrap();
+    assert_eq!(replaced.discarded_end(2), at(4, 1));
+
+    let mut crashed = grown();
+    crashed.stopped(2, &kept(1, None, &long[..2])).unwrap();
+    assert_eq!(crashed.discarded_end(2), Position::START);
+}
+
+#[test]
 fn leader_that_rewrites_its_log_is_detected() {
     let mut watcher = led();
     let log = log(&[2]);
