@@ -247,10 +247,8 @@ impl World {
         let show =
             |state: Option<State>| state.map_or_else(|| "no readable state".to_owned(), |state| state.to_string());
         if let (Some(before), Some(after)) = (before, after) {
-            // A disk that loses a truncation restores a longer log.
-            let highest = before.end.max(self.record.raft.discarded_end(target.server));
             require!(
-                after.end <= highest && after.term <= before.term,
+                after.may_precede(before, self.record.raft.discarded_end(target.server)),
                 "disk/lie-adds-nothing",
                 [Server(target.server), Disk],
                 "the state of {} advanced when its disk skipped syncs and lost power: it had {before}, and now has \
@@ -618,6 +616,12 @@ impl State {
         let end = log.entries.last().map_or(log.base, Entry::position);
         Self { end, term: log.hard_state.term, vote: log.hard_state.vote }
     }
+
+    /// Returns whether a server can have had this state before `later`. Its log can have been longer, up to
+    /// `discarded_end`, if the server has truncated it since.
+    fn may_precede(self, later: Self, discarded_end: Position) -> bool {
+        self.end <= later.end.max(discarded_end) && self.term <= later.term
+    }
 }
 
 impl fmt::Display for State {
@@ -635,4 +639,23 @@ pub(super) fn mark_file() -> String {
 /// Reads the log mark from a disk.
 fn mark_of(disk: &mut Disk) -> Option<LogMark> {
     state_file::open(&disk.contents(&mark_file())?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use lictor_core::id::Index;
+
+    use super::*;
+
+    #[test]
+    fn earlier_state_has_a_longer_log_only_up_to_a_discarded_end() {
+        let end = |index| Position { index: Index(index), term: Term(1) };
+        let state = |index, term| State { end: end(index), term: Term(term), vote: None };
+        let later = state(5, 2);
+        assert!(state(5, 2).may_precede(later, Position::START));
+        assert!(!state(6, 2).may_precede(later, Position::START));
+        assert!(state(7, 1).may_precede(later, end(7)));
+        assert!(!state(8, 1).may_precede(later, end(7)));
+        assert!(!state(4, 3).may_precede(later, end(7)));
+    }
 }

@@ -201,7 +201,8 @@ fn only_ends_that_a_server_has_discarded_are_remembered() {
         watcher
     };
 
-    let (mut truncated, short) = (grown(), log(&[2]));
+    let short = log(&[2]);
+    let mut truncated = grown();
     truncated.stepped(2, &status("follower", 2, 0, &short), &of(&short)).unwrap();
     truncated.stopped(2, &kept(2, None, &short)).unwrap();
     truncated.started(2, &status("follower", 2, 0, &short), &of(&short)).unwrap();
