@@ -187,6 +187,8 @@ pub(super) struct LocalRow {
     /// The name of the owning service, or empty for a node check.
     service: String,
     text: String,
+    /// Whether the row is a check whose output has the [`LOCAL_MARK`].
+    has_marked_output: bool,
 }
 
 /// Returns the services and checks registered on an agent.
@@ -197,13 +199,15 @@ pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
         service_id: row.id.clone(),
         service: row.name.clone(),
         text: format!("{} {:?}", row.port, row.meta),
+        has_marked_output: false,
     });
     let checks = local.checks().map(|row| LocalRow {
         kind: "check",
         id: row.id.clone(),
         service_id: row.service_id.clone(),
         service: row.service_name.clone(),
-        text: format!("{} {} {}", row.service_id, row.notes, row.output.starts_with(LOCAL_MARK)),
+        text: row.notes.clone(),
+        has_marked_output: row.output.starts_with(LOCAL_MARK),
     });
     services.chain(checks).collect()
 }
@@ -212,6 +216,18 @@ pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
 /// that the agent deregistered. That service's rows are removed from `before`, unless they still exist in `after`.
 pub(super) fn forget_reaped(before: &mut Vec<LocalRow>, after: &[LocalRow], service: &str) {
     before.retain(|row| row.service_id != service || after.iter().any(|is| (is.kind, &is.id) == (row.kind, &row.id)));
+}
+
+/// Excludes an inherited output from the comparison of `before` and `after`. A restarted agent takes a check's output
+/// from the catalog, where an earlier, authorized write may have left the [`LOCAL_MARK`]. `node` is the agent's node name.
+pub(super) fn forget_inherited(before: &mut [LocalRow], after: &[LocalRow], catalog: &State, node: &str) {
+    for is in after.iter().filter(|row| row.has_marked_output) {
+        if catalog.check(node, &is.id).is_some_and(|row| row.output.starts_with(LOCAL_MARK))
+            && let Some(was) = before.iter_mut().find(|was| (was.kind, &was.id) == (is.kind, &is.id))
+        {
+            was.has_marked_output = true;
+        }
+    }
 }
 
 /// Returns the permissions required to change an agent's registrations from `before` to `after`. `node` is the agent's
@@ -254,6 +270,7 @@ mod tests {
             service_id: service.to_owned(),
             service: "shared".to_owned(),
             text: String::new(),
+            has_marked_output: false,
         };
         let all = vec![row("service", "a", "a"), row("check", "a/up", "a"), row("service", "b", "b")];
         let needs = |after: &[LocalRow]| {
@@ -262,6 +279,32 @@ mod tests {
             of_local_change("n", &before, after).len()
         };
         assert_eq!([needs(&all), needs(&all[2..]), needs(&[])], [0, 0, 1]);
+    }
+
+    #[test]
+    fn inheriting_exempts_only_a_marked_output_that_the_catalog_has() {
+        let row = |notes: &str, has_marked_output| LocalRow {
+            kind: "check",
+            id: "up".to_owned(),
+            service_id: String::new(),
+            service: String::new(),
+            text: notes.to_owned(),
+            has_marked_output,
+        };
+        let is_change = |stored: &str, was: LocalRow, is: LocalRow| {
+            let node = Node { name: "n".to_owned(), address: "x".to_owned(), ..Node::default() };
+            let check = Check { id: "up".to_owned(), output: stored.to_owned(), ..Check::default() };
+            let mut catalog = State::default();
+            catalog.apply(&Command::Register(Box::new(Registration { node, service: None, checks: vec![check] })));
+            let mut before = [was];
+            let after = [is];
+            forget_inherited(&mut before, &after, &catalog, "n");
+            !of_local_change("n", &before, &after).is_empty()
+        };
+        assert!(!is_change(LOCAL_MARK, row("", false), row("", true)));
+        assert!(is_change("fine", row("", false), row("", true)));
+        assert!(is_change(LOCAL_MARK, row("", true), row("", false)));
+        assert!(is_change(LOCAL_MARK, row("", false), row("other notes", true)));
     }
 
     #[test]

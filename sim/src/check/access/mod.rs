@@ -356,11 +356,14 @@ impl AccessControl {
     /// Detects changes to the services and checks of the agent on `host`. Records a change only if it must have come
     /// from a hostile client's write.
     fn follow_agent(&mut self, world: &World, host: usize) {
-        let (Some(before), Some(agent)) = (self.watched.remove(&host), world.agent(host)) else { return };
+        let (Some(mut before), Some(agent)) = (self.watched.remove(&host), world.agent(host)) else { return };
+        let target = &world.hosts[host];
+        let model = &world.record.model;
         let after = effects::local_rows(agent.local());
+        effects::forget_inherited(&mut before, &after, model.at(model.applied()), &target.config.name);
+
         let writes: Vec<&OpenCall> =
             world.open_calls().map(|(_, call)| call).filter(|call| call.host == host && is_local_write(call)).collect();
-        let target = &world.hosts[host];
         if let [call] = writes[..]
             && let Some(attempt) = recorded_attempt(world, call)
             && before != after
