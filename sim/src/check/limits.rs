@@ -3,7 +3,8 @@
 //! - No record of the runaway client takes the store beyond the limit for its kind. A write that adds nothing is exempt.
 //! - The quota refuses no deletion, and no write that fits. Sessions, locks and registrations also fit into the reserve.
 //! - A refused write of the runaway client never appears in the model.
-//! - Writes without a valid token do not use up the rate of the other clients.
+//! - Writes without a valid token do not use up the rate of the other clients. While the down policy of a secondary
+//!   datacenter denies requests, no token is certain to be valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use lictor_core::id::{CallId, Index, Term};
 use lictor_core::store::{self, Command, Store};
 use lictor_core::time::{Duration, Instant};
 
+use super::access::is_denied_while_down;
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::history::{Outcome, outcome_of_error};
@@ -41,6 +43,9 @@ const RESULT_BYTES: u64 = 3 << 10;
 /// The number of times that one call can count towards a server's rate, because agents route it again.
 const ATTEMPTS: u32 = 2;
 
+/// How long a server expects that a call will be denied, after it has denied a similar one.
+const DENIAL_MEMORY: Duration = Duration::from_secs(1);
+
 /// The checker of the limits.
 #[derive(Debug, Default)]
 pub(crate) struct Limits {
@@ -60,6 +65,8 @@ pub(crate) struct Limits {
     rate_used_until: Instant,
     /// The last time at which those writes may have exhausted the rate.
     rate_exhausted: Option<Instant>,
+    /// The last time at which the down policy denied a call.
+    denied_while_down: Option<Instant>,
 }
 
 /// Returns the size up to which sessions, locks and registrations are accepted.
@@ -218,8 +225,13 @@ impl Limits {
         if world.overload.is_none() || !has_management_token || requested_record(&call.call.request).is_some() {
             return Ok(());
         }
+
+        // The down policy denies a management token too, and all denied writes share one rate.
+        let may_be_denied = world.may_miss_primary_since(call.invoked)
+            && self.denied_while_down.is_some_and(|at| at + DENIAL_MEMORY >= call.invoked);
         require!(
-            self.rate_exhausted.is_some_and(|until| until >= call.invoked),
+            self.rate_exhausted.is_some_and(|until| until >= call.invoked)
+                || exempts("rate/kept-for-valid-clients", may_be_denied),
             "rate/kept-for-valid-clients",
             [Host(call.host)],
             "a write with a valid token has exceeded the rate, which such writes have not used up"
@@ -246,6 +258,9 @@ impl Checker for Limits {
         let Answer::Reply(Err(error)) = answer else { return Ok(()) };
         if matches!(outcome_of_error(error.clone()), Outcome::Refused(_)) {
             self.refused.extend(requested_record(&call.call.request));
+        }
+        if is_denied_while_down(error) {
+            self.denied_while_down = Some(world.now());
         }
 
         match error {

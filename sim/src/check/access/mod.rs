@@ -460,6 +460,11 @@ pub(crate) fn is_refusal(reply: &Reply) -> bool {
     }
 }
 
+/// Returns whether the down policy has denied a call, because no server could resolve the call's token.
+pub(crate) fn is_denied_while_down(error: &Error) -> bool {
+    matches!(error, Error::Lacks { token, .. } if token.contains("no server could resolve"))
+}
+
 fn recorded_attempt(world: &World, call: &OpenCall) -> Option<Attempt> {
     world.record.shared.lock::<Ledger>().attempt_of(world, call).cloned()
 }

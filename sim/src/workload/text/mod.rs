@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::CheckOutcome;
+use crate::check::access::is_denied_while_down;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
@@ -142,7 +143,7 @@ fn draw_case(rng: &mut Rng, number: u64, config: &Config) -> Result<Vec<Step>, S
 /// Returns whether an error is caused by the request itself. All other errors depend on the state of the cluster.
 fn is_request_error(error: &Error) -> bool {
     match error {
-        Error::Lacks { token, .. } => !token.contains("no server could resolve"),
+        Error::Lacks { .. } => !is_denied_while_down(error),
         _ => matches!(
             error,
             Error::BadQuery(_)
