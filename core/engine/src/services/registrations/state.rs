@@ -141,6 +141,11 @@ impl Registrations {
     /// immediately. If only the output changed, the sync is deferred. Without that delay, a check whose output keeps
     /// changing would cause a write on every run.
     pub(super) fn set_state(&mut self, now: Instant, id: &str, status: &str, output: String) {
+        self.update_entry(now, id, status, output);
+        self.sync.handle_result(now, id);
+    }
+
+    fn update_entry(&mut self, now: Instant, id: &str, status: &str, output: String) {
         let Some(output) = self.check(id).map(|old| self.fit_text(&old.output, output)) else { return };
         let interval = self.options.output_interval;
         let changed = |output| RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned(), output };

@@ -12,7 +12,7 @@
 //!   node unchanged.
 //! - Writes for one service are sequential: first the service, then its checks.
 //! - After a failure, nothing is written until a comparison succeeds, because the outcome of the failed write is
-//!   unknown.
+//!   unknown. A check result that the catalog lacks brings that comparison forward.
 //! - The number of pending requests is limited.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +35,8 @@ const MAX_STAGGER: Duration = Duration::from_secs(2);
 /// The minimum interval between full comparisons with the catalog. It applies when a rejected write makes the agent
 /// compare ahead of schedule.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
+/// The minimum delay between a failure and the retry that a check result triggers.
+const RESULT_PAUSE: Duration = Duration::from_secs(2);
 /// A fallback timeout for requests, which normally fail much earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of pending writes.
@@ -169,6 +171,8 @@ pub(super) struct Sync {
     comparison: Option<Comparison>,
     /// Whether the agent's last comparison with the catalog succeeded. A failed catalog write also clears this flag.
     is_consistent: bool,
+    /// The earliest time at which a check result may trigger a retry. `None` unless the last failure was transient.
+    earliest_retry: Option<Instant>,
     /// Whether a new leader became known while requests were pending. Their failure says nothing about that leader.
     predates_leader: bool,
     /// Whether the current failure has already been reported.
@@ -203,6 +207,7 @@ impl Sync {
             writes: BTreeMap::new(),
             comparison: None,
             is_consistent: false,
+            earliest_retry: None,
             predates_leader: false,
             unreachable_reported: false,
             refused: (false, false),
@@ -610,6 +615,7 @@ impl Sync {
     pub(super) fn fail(&mut self, now: Instant, error: Error, rng: &mut Rng) -> Option<Error> {
         self.comparison = None;
         self.waits.give_up();
+        self.earliest_retry = is_transient(&error).then(|| now + self.scaled(RESULT_PAUSE));
         if !is_transient(&error) {
             self.read_refusal =
                 Some(format!("the servers refused this agent's request to read the catalog: {error}").into());
@@ -632,6 +638,7 @@ impl Sync {
         let interval = self.scaled(interval);
         self.next_comparison = now + interval + rng.duration(Duration::ZERO, interval);
         self.is_consistent = true;
+        self.earliest_retry = None;
         self.last_comparison = now;
         self.read_refusal = None;
         self.refused = (false, self.refused.0);
@@ -645,6 +652,14 @@ impl Sync {
         self.predates_leader = self.comparison.is_some() || !self.writes.is_empty();
         if !self.is_consistent && self.comparison.is_none() {
             self.compare_soon(now, rng);
+        }
+    }
+
+    /// Schedules an earlier retry of a failed sync if the catalog lacks a check's result. The servers can recover without
+    /// an election, and discovery would then keep an outdated status for the rest of the backoff.
+    pub(super) fn handle_result(&mut self, now: Instant, id: &str) {
+        if let Some(earliest) = self.earliest_retry.filter(|_| self.is_result_pending(id)) {
+            self.next_comparison = self.next_comparison.min(earliest.max(now));
         }
     }
 

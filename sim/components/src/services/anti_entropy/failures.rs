@@ -17,6 +17,8 @@ pub(super) const STAGGER: Duration = Duration::from_secs(2);
 /// The minimum interval between full syncs with the catalog. It applies when the agent syncs again because a write was
 /// denied.
 const RECHECK: Duration = Duration::from_secs(1);
+/// The delay between a failure and the retry that a check result triggers.
+const RESULT_PAUSE: Duration = Duration::from_secs(2);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 const TRANSIENT: [Error; 9] = [
@@ -101,10 +103,23 @@ impl Agent {
         self.expect_no_request()
     }
 
+    /// Gives a TTL check the same result again.
+    fn repeat_result(&mut self, id: &str) -> CheckOutcome {
+        let Some(Check { status, output, .. }) = self.local.check(id).cloned() else {
+            return Err(violation!("sync/local", "the agent lacks the check {id}"));
+        };
+        accepted(self.local.update_check(self.now, id, &status, output))
+    }
+
     /// Simulates a server outage. A catalog write fails, and the agent's next comparisons with the catalog may fail
     /// too. The agent must report the outage once, write nothing until a comparison succeeds, and then report the
-    /// recovery.
+    /// recovery. Only a check result that the catalog lacks may shorten the backoff, and only after a transient error.
     pub(super) fn outage(&mut self) -> CheckOutcome {
+        let synced = Item { id: "load", is_service: false, name: "check 'load'".to_owned() };
+        let write = self.add(&synced)?;
+        self.accept(&write)?;
+        self.expect_in_sync()?;
+
         let item = self.draw_item();
         let write = self.add(&item)?;
         let error = (!self.rng.one_in(3)).then(|| self.rng.pick(&TRANSIENT).clone());
@@ -119,17 +134,26 @@ impl Agent {
             self.remove(&item)?;
         }
         let mut failure = None;
+        let mut is_transient = true;
         for retries in (0..self.rng.between(1, 3)).rev() {
             self.expect_out_of_sync(failure.as_deref())?;
             if self.rng.one_in(2) {
                 self.local.handle_new_leader(self.now);
                 self.hasten(Duration::ZERO, STAGGER * self.scale);
             }
+            self.repeat_result(synced.id)?;
+            if !item.is_service && !is_removed && self.rng.one_in(2) {
+                self.repeat_result(item.id)?;
+                if is_transient {
+                    self.hasten(RESULT_PAUSE * self.scale, RESULT_PAUSE * self.scale);
+                }
+            }
             if retries == 0 {
                 break;
             }
             self.await_request(self.next_comparison.1)?;
             let error = self.rng.pick(&[None, Some(Error::NoLeader), Some(Error::UnknownToken)]).clone();
+            is_transient = error != Some(Error::UnknownToken);
             if let Some(error @ Error::UnknownToken) = &error {
                 failure = Some(format!("the servers refused this agent's request to read the catalog: {error}"));
             }
@@ -144,7 +168,8 @@ impl Agent {
             // The comparison has shown that the catalog lacks the item, unless only the item's token can see it.
             token if token.is_empty() => Ok(()),
             token => self.accept(&line("deregister", &[&item.name], &token)),
-        }
+        }?;
+        self.remove_confirmed(&synced)
     }
 
     /// Rejects a catalog write with a permanent error, and checks the time of the agent's planned retry.
