@@ -1,5 +1,6 @@
 """What the scripts beside this file share: an agent to ask, and expectations. The program is a script's last argument."""
 
+import contextlib
 import json
 import pathlib
 import shutil
@@ -46,6 +47,22 @@ def fetch(method, url, body=None, headers=None):
         return error.code, error.read()
     except OSError as error:
         return 0, str(error).encode()
+
+
+@contextlib.contextmanager
+def running(*line, **options):
+    """Runs a program during the block. Its log is printed if an expectation fails."""
+    before = len(failures)
+    with tempfile.TemporaryFile("w+") as log:
+        process = subprocess.Popen(list(map(str, line)), stdout=log, stderr=log, **options)
+        try:
+            yield process
+        finally:
+            process.terminate()
+            process.wait(TIMEOUT)
+            if len(failures) > before:
+                log.seek(0)
+                print(log.read()[-4000:])
 
 
 class Agent:
