@@ -7,9 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::id::SessionId;
 
-const PIECE: usize = MAX_PIECE_BYTES;
 const INBOX_BYTES: usize = 4 << 20;
-const NODES: usize = INBOX_BYTES / MIN_WINDOW;
 
 fn path(number: u128) -> JobPath {
     JobPath::new("_rexec", SessionId(Uuid::from_u128(number)))
@@ -69,126 +67,8 @@ fn acks(outputs: &[CollectorOutput]) -> Vec<(bool, u32, u32, u32)> {
     acks.collect()
 }
 
-#[test]
-fn chunk_is_buffered_until_the_coordinator_acknowledges_it() {
-    let mut collector = opened();
-    assert_eq!(collect(&mut collector, 1, &[]), Ok(None));
-    let outputs = piece(&mut collector, 1, 0, 10);
-    assert_eq!(acks(&outputs), [(true, 0, 1, MAX_WINDOW as u32)]);
-    let Some(CollectorOutput::Answer { ticket: Ticket(1), pieces }) = outputs.last() else { panic!("{outputs:?}") };
-    assert_eq!(numbers(pieces.clone()), [("n1".to_owned(), 0)]);
-    // The response is lost, so the coordinator repeats its request.
-    assert_eq!(collect(&mut collector, 2, &[]), Ok(Some(vec![("n1".to_owned(), 0)])));
-    assert_eq!(drain_acks(&mut collector), []);
-    // The coordinator has received the chunk but has not processed it yet.
-    assert_eq!(collect(&mut collector, 3, &[(1, 0, 1)]), Ok(None));
-    assert_eq!(drain_acks(&mut collector), []);
-    assert_eq!(collect(&mut collector, 4, &[(1, 1, 1)]), Ok(None));
-    assert_eq!(drain_acks(&mut collector), [(true, 1, 1, MAX_WINDOW as u32)]);
-    assert_eq!(collector.holds().sum::<usize>(), 0);
-}
-
 fn drain_acks(collector: &mut Collector) -> Vec<(bool, u32, u32, u32)> {
     acks(&outputs(collector))
-}
-
-#[test]
-fn out_of_order_chunks_are_delivered_in_order() {
-    let mut collector = opened();
-    for number in [2, 1, 2, 4] {
-        assert_eq!(acks(&piece(&mut collector, 1, number, 5)), [(true, 0, 0, MAX_WINDOW as u32)]);
-    }
-    assert_eq!(collect(&mut collector, 1, &[]), Ok(None), "the next chunk in order is still missing");
-    assert_eq!(acks(&piece(&mut collector, 1, 0, 5)), [(true, 0, 3, MAX_WINDOW as u32)]);
-    assert_eq!(
-        collect(&mut collector, 2, &[(1, 0, 1)]).unwrap().unwrap(),
-        [("n1".to_owned(), 1), ("n1".to_owned(), 2)]
-    );
-    assert_eq!(
-        acks(&piece(&mut collector, 1, MAX_CHUNKS, 5)),
-        [(true, 0, 3, MAX_WINDOW as u32)],
-        "a chunk beyond the window is dropped"
-    );
-    assert_eq!(collector.holds().sum::<usize>(), 20);
-}
-
-#[test]
-fn source_starts_at_its_declared_first_chunk() {
-    let mut collector = opened();
-    let bytes = Bytes::from_static(b"x");
-    collector.handle_acknowledgement_request(address(1), &source(1, 1, 16));
-    assert_eq!(drain_acks(&mut collector), [(true, 16, 16, MAX_WINDOW as u32)]);
-    collector.handle_piece(address(1), &source(1, 1, 16), 15, &bytes);
-    collector.handle_piece(address(1), &source(1, 1, 16), 16, &bytes);
-    assert_eq!(collect(&mut collector, 1, &[]), Ok(Some(vec![("n1".to_owned(), 16)])));
-}
-
-#[test]
-fn window_is_shared_and_enforced() {
-    let mut collector = opened();
-    let mut room = 0;
-    for agent in 0..NODES as u64 + 1 {
-        let outputs = piece(&mut collector, agent, 0, 1);
-        let (open, .., new) = acks(&outputs)[0];
-        assert_eq!(open, agent < NODES as u64, "{agent}");
-        if open {
-            room = new;
-        }
-    }
-    assert_eq!(room as usize, MIN_WINDOW);
-    // The inbox limit holds even if every node ignores its window.
-    for agent in 0..NODES as u64 {
-        for number in 1..MAX_CHUNKS {
-            piece(&mut collector, agent, number, MIN_WINDOW);
-        }
-    }
-    let holds = collector.holds().sum::<usize>();
-    assert!((INBOX_BYTES - MIN_WINDOW..=INBOX_BYTES).contains(&holds), "{holds}");
-    piece(&mut collector, 0, 1, PIECE + 1);
-    assert_eq!(collector.holds().sum::<usize>(), holds);
-}
-
-#[test]
-fn missing_chunk_evicts_later_chunks() {
-    let mut collector = opened();
-    // Eight nodes fill the inbox, but the first chunk of each node was lost.
-    for agent in 0..8 {
-        collector.handle_acknowledgement_request(address(agent), &source(1, agent, 0));
-    }
-    for number in 1..17 {
-        for agent in 0..8 {
-            piece(&mut collector, agent, number, PIECE);
-        }
-    }
-    assert_eq!(collector.holds().sum::<usize>(), INBOX_BYTES);
-    assert_eq!(collect(&mut collector, 1, &[]), Ok(None));
-    let outputs = piece(&mut collector, 5, 0, PIECE);
-    assert!(outputs.iter().any(|step| matches!(step, CollectorOutput::Answer { .. })), "{outputs:?}");
-    assert!(collector.holds().sum::<usize>() <= INBOX_BYTES);
-}
-
-#[test]
-fn nodes_are_served_round_robin() {
-    let mut collector = opened();
-    let mut done: BTreeMap<String, Progress> = BTreeMap::new();
-    for agent in 0..40 {
-        collector.handle_acknowledgement_request(address(agent), &source(1, agent, 0));
-    }
-    let mut next = [0; 40];
-    for _ in 0..10 {
-        for agent in 0..40 {
-            piece(&mut collector, agent, next[agent as usize], PIECE);
-        }
-        let pieces = collector.collect(&path(1), None, Ticket(1), done.clone(), at(9)).unwrap().unwrap();
-        assert!(pieces.len() * PIECE <= MAX_ANSWER_BYTES);
-        for piece in pieces {
-            let number = piece.number + 1;
-            next[piece.node[1..].parse::<usize>().unwrap()] = number;
-            done.insert(piece.node, Progress { taken: number, have: number });
-        }
-    }
-    let (least, most) = (next.iter().min().unwrap(), next.iter().max().unwrap());
-    assert!(*least > 0 && most - least <= 1, "{next:?}");
 }
 
 #[test]

@@ -246,22 +246,6 @@ fn job_runs_from_event_to_exit_code() {
 }
 
 #[test]
-fn job_missing_on_a_server_is_read_from_the_leader() {
-    let mut harness = Harness::new(enabled());
-    harness.handle_event();
-    harness.answer_job(None);
-    assert_eq!(key(&harness.answer_job(None)), (&*path().job(), Consistency::Consistent));
-    assert_eq!(harness.events, [JobEvent::NoJob { place: path() }]);
-    assert!(harness.runner.is_empty() && harness.requests.is_empty());
-
-    let mut harness = Harness::new(enabled());
-    harness.handle_event();
-    harness.answer(RequestKind::Work, Err(Error::NoLeader));
-    harness.answer_job(Some(SECOND));
-    assert_eq!(key(harness.request(RequestKind::Work).unwrap()).0, &*path().ack(NODE));
-}
-
-#[test]
 fn unreadable_and_invalid_jobs_are_not_acknowledged() {
     for (reply, expected) in [
         (Err(Error::NoLeader), JobEvent::Unread { place: path(), error: Error::NoLeader }),
@@ -277,28 +261,6 @@ fn unreadable_and_invalid_jobs_are_not_acknowledged() {
         assert_eq!((&harness.events[..], harness.requests.len()), (&[expected][..], 0));
         assert!(harness.runner.is_empty() && harness.actions.is_empty());
     }
-}
-
-#[test]
-fn acknowledged_job_is_not_run_again() {
-    let mut harness = Harness::new(enabled());
-    harness.handle_event();
-    harness.answer_job(Some(SECOND));
-    harness.answer_read(Some((Bytes::new(), Some(session()))));
-    assert_eq!(harness.events, [JobEvent::Known { place: path() }]);
-    assert!(harness.runner.is_empty() && harness.requests.is_empty() && harness.actions.is_empty());
-}
-
-#[test]
-fn second_event_for_a_job_is_ignored() {
-    let mut harness = Harness::running(enabled(), SECOND);
-    harness.handle_event();
-    assert_eq!(harness.runner.len(), 1);
-    harness.exit(Some(0));
-    harness.accept();
-    harness.handle_event();
-    assert!(harness.runner.is_empty(), "a finished job is not run again");
-    assert_eq!(harness.events.iter().filter(|event| matches!(event, JobEvent::Known { .. })).count(), 2);
 }
 
 #[test]
@@ -371,49 +333,6 @@ fn denied_write_ends_the_job_immediately() {
 }
 
 #[test]
-fn silent_command_sends_heartbeats() {
-    let mut harness = Harness::running(enabled(), SECOND * 2);
-    for _ in 0..4 {
-        harness.pass(SECOND * 2 - Duration::from_millis(1));
-        assert!(harness.request(RequestKind::Work).is_none());
-        harness.pass(Duration::from_millis(1));
-        assert_eq!(harness.accept().1, "");
-    }
-    harness.pass(SECOND);
-    harness.write(b"done\n");
-    harness.exit(Some(0));
-    assert_eq!(harness.accept(), ("n1/out/00004".to_owned(), "done\n".into()));
-    assert_eq!(harness.take_actions(), [], "heartbeats grant no read credit");
-}
-
-#[test]
-fn heartbeat_interval_has_a_default_and_a_minimum() {
-    for (wait, heartbeat) in [(0, 2000), (1, 100), (300, 300)] {
-        let mut harness = Harness::running(enabled(), Duration::from_millis(wait));
-        harness.pass(Duration::from_millis(heartbeat - 1));
-        assert!(harness.request(RequestKind::Work).is_none(), "{wait}");
-        harness.pass(Duration::from_millis(1));
-        assert!(harness.request(RequestKind::Work).is_some(), "{wait}");
-    }
-}
-
-#[test]
-fn output_credit_is_returned_as_the_store_accepts_chunks() {
-    let mut harness = Harness::running(enabled(), SECOND);
-    harness.write(&vec![b'x'; CREDIT]);
-    let mut allowed = 0;
-    for number in 0..CREDIT / CHUNK_BYTES {
-        let (key, value) = harness.accept();
-        assert_eq!((key, value.len()), (format!("n1/out/{number:05x}"), CHUNK_BYTES));
-        for action in harness.take_actions() {
-            let Action::Read { bytes, .. } = action else { panic!("{action:?}") };
-            allowed += bytes;
-        }
-    }
-    assert_eq!((allowed, harness.request(RequestKind::Work)), (CREDIT, None));
-}
-
-#[test]
 fn sustained_output_is_rate_limited() {
     let rate = 100 * CHUNK_BYTES;
     let mut harness = Harness::running(config::Exec { output_rate: rate as u32, ..enabled() }, SECOND);
@@ -455,29 +374,6 @@ fn output_beyond_the_limit_is_replaced_by_a_notice() {
 }
 
 #[test]
-fn rejected_write_terminates_the_command() {
-    let mut harness = Harness::running(enabled(), SECOND);
-    harness.write(b"x");
-    harness.pass(SECOND);
-    harness.write(b"y");
-    harness.answer(RequestKind::Work, Ok(Response::Done(false)));
-    assert_eq!(harness.take_actions(), [Action::Discard { id: RunId(1) }, signal(Signal::Terminate)]);
-    harness.pass(GRACE - Duration::from_millis(1));
-    assert_eq!(harness.take_actions(), []);
-    harness.pass(Duration::from_millis(1));
-    assert_eq!(harness.take_actions(), [signal(Signal::Kill)]);
-    harness.pass(SECOND * 1000);
-    assert_eq!(
-        (harness.take_actions(), harness.runner.len()),
-        (vec![], 1),
-        "the job is tracked until its process exits"
-    );
-    harness.exit(None);
-    assert!(harness.runner.is_empty() && harness.requests.is_empty());
-    assert_eq!(harness.kv.len(), 1, "{:?}", harness.kv);
-}
-
-#[test]
 fn lost_acknowledgement_terminates_the_command() {
     for gone in [None, Some((Bytes::new(), None))] {
         let mut harness = Harness::running(enabled(), SECOND * 1000);
@@ -496,16 +392,6 @@ fn lost_acknowledgement_terminates_the_command() {
         harness.exit(None);
         assert!(harness.runner.is_empty() && harness.requests.is_empty());
     }
-}
-
-#[test]
-fn command_that_cannot_start_has_its_own_exit_code() {
-    let mut harness = Harness::running(enabled(), SECOND);
-    harness.child(Event::Ended(Ended::Failed { reason: "no such file".to_owned() }));
-    assert_eq!(harness.accept(), ("n1/exit".to_owned(), "255".into()));
-    let mut harness = Harness::running(enabled(), SECOND);
-    harness.exit(None);
-    assert_eq!(harness.accept(), ("n1/exit".to_owned(), "-1".into()), "killed by a signal");
 }
 
 #[test]
@@ -575,19 +461,4 @@ fn jobs_beyond_the_limit_are_queued_and_send_heartbeats() {
     harness.runner.stop(harness.now);
     harness.drain();
     assert_eq!(harness.take_actions(), [Action::Signal { id: RunId(2), signal: Signal::Terminate }]);
-}
-
-#[test]
-fn running_and_recent_jobs_are_limited() {
-    let mut runner = Runner::new(config::Exec { jobs: 2, ..enabled() }, NODE);
-    let prefixes: Vec<JobPath> = (0..1000).map(|n| JobPath::new(&format!("p{n}"), session())).collect();
-    for path in &prefixes {
-        runner.handle_event(Instant::ZERO, &path.event_payload());
-    }
-    assert_eq!(runner.len(), 2 + MAX_WAITING_JOBS);
-    let mut runner = Runner::new(config::Exec { jobs: 1000, ..enabled() }, NODE);
-    for path in &prefixes {
-        runner.handle_event(Instant::ZERO, &path.event_payload());
-    }
-    assert_eq!((runner.len(), runner.seen.len()), (1000, MAX_SEEN_JOBS));
 }

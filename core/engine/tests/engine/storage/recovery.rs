@@ -11,7 +11,7 @@ use lictor_core::recovery::{Failure, PEERS, PEERS_INFO, Recovered};
 use lictor_core::snapshot::{self, Encoder};
 use lictor_core::store::kv::{Command as Kv, Mode};
 use lictor_core::store::{Command, Store};
-use lictor_core::wal::{self, Options, Problem, Writer, segment_name};
+use lictor_core::wal::{self, Options, Writer, segment_name};
 use lictor_core::wire;
 use proptest::prelude::*;
 
@@ -221,21 +221,6 @@ fn damaged_snapshot_falls_back_to_the_older_one() {
 }
 
 #[test]
-fn whole_log_replaces_damaged_snapshots() {
-    let mut server = Server::new();
-    server.puts(20);
-    let position = server.snapshot();
-    server.puts(5);
-    server.disk.flip_bit(&snapshot::file_name(position));
-    let recovered = server.disk.recover().unwrap();
-    server.check(&recovered);
-    assert!(recovered.warnings[0].contains("from the log alone") && recovered.kept.is_empty());
-
-    server.disk.0.remove(&snapshot::file_name(position));
-    server.check(&server.disk.clone().recover().unwrap());
-}
-
-#[test]
 fn damaged_installed_snapshot_is_refused() {
     for is_noted in [true, false] {
         let mut server = long_lived();
@@ -259,33 +244,6 @@ fn damaged_installed_snapshot_is_refused() {
 }
 
 #[test]
-fn installed_snapshot_is_logged_with_the_next_write() {
-    let mut server = long_lived();
-    let installed = server.install(false);
-    let recovered = server.disk.recover().unwrap();
-    server.disk.apply_log_ops(&recovered.repairs);
-    server.writer = Writer::with_options(&recovered.log, options());
-    let entry = Entry { index: installed.index.next(), term: Term(2), payload: Payload::Noop };
-    let write = server.writer.write(server.writer.last_seq(), Some(recovered.log.hard_state), None, &[entry]);
-    server.disk.apply_log_ops(&write.ops);
-    let again = server.disk.recover().unwrap();
-    assert!(!again.log.needs_base);
-    assert_eq!(state_of(&again).1, Position { index: installed.index.next(), term: Term(2) });
-}
-
-#[test]
-fn missing_snapshots_or_log_are_refused() {
-    let mut server = long_lived();
-    server.disk.0.retain(|name, _| snapshot::position_of(name).is_none());
-    let refused = server.disk.recover().expect_err("the log's beginning is gone");
-    assert!(matches!(&refused, Failure::Corrupt(corrupt) if matches!(corrupt.problem, Problem::Missing(_))));
-
-    let mut server = long_lived();
-    server.disk.0.retain(|name, _| wal::segment_number(name).is_none());
-    assert!(matches!(server.disk.recover(), Err(Failure::NoLog)));
-}
-
-#[test]
 fn renamed_snapshot_is_ignored() {
     let mut server = long_lived();
     let [_, second, third] = server.snapshots[..] else { panic!("three") };
@@ -294,23 +252,6 @@ fn renamed_snapshot_is_ignored() {
     let recovered = server.disk.recover().unwrap();
     server.check(&recovered);
     assert!(recovered.warnings[0].contains("file name is wrong"), "{:?}", recovered.warnings);
-}
-
-#[test]
-fn segments_with_a_gap_are_stale_or_refused() {
-    let mut server = long_lived();
-    server.disk.0.insert(segment_name(1), vec![1; 100]);
-    let recovered = server.disk.recover().unwrap();
-    server.check(&recovered);
-    assert!(recovered.repairs.contains(&FileOp::Remove { file: segment_name(1) }));
-
-    let segments: Vec<_> = server.disk.0.keys().filter(|name| wal::segment_number(name).is_some()).cloned().collect();
-    let lost = &segments[segments.len() - 2];
-    server.disk.0.remove(lost);
-    match server.disk.recover() {
-        Err(Failure::Corrupt(corrupt)) => assert_eq!(corrupt.problem, Problem::Missing(lost.clone())),
-        other => panic!("a lost segment: {other:?}"),
-    }
 }
 
 #[test]

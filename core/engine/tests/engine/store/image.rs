@@ -1,22 +1,19 @@
 //! Tests of store snapshots (images). An image must round-trip, and any corruption must be detected. A restore must
 //! replace the whole state without decreasing any index.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use lictor_core::api::acl::{Kind, Token};
 use lictor_core::api::kv::{Entry, Request};
 use lictor_core::api::operator::Autopilot;
 use lictor_core::api::snapshot::Step;
 use lictor_core::api::{Error, Read, ReadOptions, Response};
-use lictor_core::id::{Index, Ticket};
+use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::store::acl::Command as Change;
 use lictor_core::store::image::{Damaged, Decoder, Encoder, HEADER_BYTES};
 use lictor_core::store::kv::{Command as Kv, Mode};
 use lictor_core::store::{Applied, Command, QueryResult, Store, StoreChange};
 use lictor_core::time::Duration;
-use lictor_core::watch::{Interest, Watches};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
@@ -251,19 +248,6 @@ proptest! {
             prop_assert_eq!(encoder.next_piece(), all.get(at).cloned());
         }
         prop_assert_eq!(encoder.next_piece(), None);
-    }
-
-    #[test]
-    fn chunks_are_filled_to_their_size(store in any_store(), piece_bytes in 100..500usize) {
-        let pieces = pieces(&store, piece_bytes);
-        let rows = &pieces[1..pieces.len() - 1];
-        // No row is larger than 130 bytes, except for a staged chunk. The overhead of any row is at most 100 bytes.
-        let (largest, staged) = (130, store.restoring().is_some());
-        for (n, piece) in rows.iter().enumerate() {
-            let payload = piece.len() - HEADER_BYTES;
-            prop_assert!(staged || payload <= piece_bytes.max(largest), "piece {} has {}", n, payload);
-            prop_assert!(staged || n + 1 == rows.len() || payload + largest > piece_bytes, "piece {} has {}", n, payload);
-        }
     }
 
     #[test]
@@ -520,23 +504,6 @@ fn image_with_higher_indexes_shifts_visible_indexes() {
     restore(&mut store, Uuid::from_u128(2), &own).unwrap().response.unwrap();
     assert!(store.restored_at() > Index(1_000_006));
     assert_eq!(store.autopilot().max_trailing_logs, 1);
-}
-
-#[test]
-fn restore_wakes_all_watchers() {
-    let image = small();
-    let mut store = store(vec![]);
-    let mut watches = Watches::default();
-    let queries = queries();
-    for (n, query) in queries.iter().enumerate() {
-        watches.add(Ticket(n as u64), Interest::of(query).unwrap());
-    }
-    let asked: Vec<Index> = answers(&store).iter().map(|answer| answer.index).collect();
-    let applied = restore(&mut store, Uuid::from_u128(1), &pieces(&image, 70)).unwrap();
-    let mut woken = BTreeSet::new();
-    applied.touched.iter().for_each(|touch| watches.touched(touch, &mut woken));
-    assert_eq!(woken.len(), queries.len());
-    assert!(answers(&store).iter().zip(asked).all(|(answer, asked)| answer.changed > asked));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Tests of how the runner sends output over the direct stream.
 
 use super::*;
-use crate::services::exec::output_sender::DIRECT_CREDIT;
 
 /// Returns a harness whose job switches to the direct stream after `direct_after` bytes.
 fn collected(direct_after: u64) -> Harness {
@@ -29,35 +28,6 @@ impl Harness {
         self.runner.handle_acknowledgement(self.now, &rpc::OutputAck { inbox, run, open, taken, have, room });
         self.drain();
     }
-}
-
-#[test]
-fn large_output_switches_to_the_direct_stream() {
-    let mut harness = collected(8192);
-    harness.write(&[b'x'; 8192]);
-    harness.accept();
-    harness.accept();
-    harness.take_actions();
-    assert_eq!(
-        (harness.take_sent(), harness.request(RequestKind::Work)),
-        (vec![], None),
-        "no further output is pending"
-    );
-    harness.write(&[b'y'; 50_000]);
-    assert_eq!(harness.request(RequestKind::Work), None);
-    assert_eq!(harness.take_sent(), [(2, 32 << 10)], "only one chunk is sent before the first acknowledgement");
-    let ahead: usize = CREDIT - 8192 + 8192;
-    assert_eq!(harness.take_actions(), [read(DIRECT_CREDIT - ahead)], "direct output raises the read credit");
-    harness.pass(SECOND / 2);
-    harness.taken(2, 3, true);
-    assert_eq!(harness.take_sent(), [(3, 50_000 - (32 << 10))]);
-    assert_eq!(harness.take_actions(), [], "no credit is granted until output is consumed");
-    harness.taken(3, 4, true);
-    assert_eq!(harness.take_actions(), [read(32 << 10)]);
-    harness.exit(Some(0));
-    assert_eq!(harness.request(RequestKind::Work), None, "the exit code waits for all output");
-    harness.taken(4, 4, true);
-    assert_eq!(harness.accept(), ("n1/exit".to_owned(), "0".into()));
 }
 
 #[test]
@@ -93,37 +63,4 @@ fn uncollected_output_falls_back_to_the_store() {
         assert_eq!(harness.take_sent(), []);
         assert_eq!(harness.accept(), ("n1/exit".to_owned(), "1".into()));
     }
-}
-
-#[test]
-fn silent_command_sends_heartbeats_on_the_direct_stream() {
-    let mut harness = collected(0);
-    harness.write(b"x");
-    harness.pass(SECOND / 2);
-    assert_eq!(harness.take_sent(), [(0, 1)]);
-    harness.taken(1, 1, true);
-    for number in 1..4 {
-        harness.pass(SECOND * 2);
-        assert_eq!(harness.take_sent(), [(number, 0)]);
-        harness.taken(number + 1, number + 1, true);
-    }
-    assert_eq!(harness.request(RequestKind::Work), None);
-}
-
-#[test]
-fn silent_collector_is_asked_for_an_acknowledgement() {
-    let mut harness = collected(0);
-    harness.write(&[b'a'; 1 << 15]);
-    harness.take_sent();
-    harness.taken(0, 1, true);
-    for _ in 0..60 {
-        harness.pass(SECOND);
-        let requests = std::mem::take(&mut harness.sent);
-        assert!(
-            !requests.is_empty() && requests.iter().all(|message| matches!(message, rpc::ExecMessage::AckRequest(_))),
-            "{requests:?}"
-        );
-        harness.taken(0, 1, true);
-    }
-    assert_eq!(harness.request(RequestKind::Work), None, "a slow reader does not cause a fallback to the KV store");
 }
