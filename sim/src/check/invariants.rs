@@ -4,7 +4,7 @@ use super::{CheckOutcome, Checker};
 use crate::kernel::World;
 
 /// The number of agent steps between two checks. Checking every step would be slow, because each check scans all
-/// members and registrations. It is also unnecessary, because a broken invariant stays broken.
+/// members and registrations. Most broken invariants stay broken. Those of pending writes and waits are only sampled.
 const INTERVAL: u64 = 16;
 
 /// The number of open calls up to which the agent itself is checked after every step.

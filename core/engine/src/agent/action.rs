@@ -8,6 +8,7 @@ use crate::id::{PeerId, Ticket};
 use crate::identity::LogId;
 use crate::raft::Configuration;
 use crate::services::exec::PendingRequest;
+use crate::services::registrations::Report;
 use crate::time::Instant;
 
 /// An effect that one of the agent's state machines asks the agent to perform. An action affects the pending calls,
@@ -18,6 +19,8 @@ pub(super) enum Action {
     Reply(Ticket, Reply),
     /// Makes an internal call to the cluster.
     Call(InternalCall, Call),
+    /// Sends check results with the agent's token, as the anti-entropy request with this number.
+    ReportChecks { number: u64, report: Report },
     /// Cancels an internal call. The call may still take effect.
     Cancel(InternalCall),
     /// Reports a member that has joined, left, failed or changed.

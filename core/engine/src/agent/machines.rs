@@ -5,6 +5,7 @@ use super::calls::{Arrival, Caller};
 use super::file_tasks::{Purpose, WhenDurable};
 use super::leadership::{self, Proposal};
 use super::raft_view::RaftView;
+use super::serving::Readiness;
 use super::storage::Receipt;
 use super::{Agent, access};
 use crate::api::{Error, Response};
@@ -23,13 +24,12 @@ impl Agent {
             match action {
                 Action::Reply(ticket, reply) => self.calls.reply(ticket, reply),
                 Action::Call(purpose, call) => {
-                    let is_report = match purpose {
-                        InternalCall::Registrations(number) => self.services.registrations.is_report(number),
-                        _ => false,
-                    };
-                    let id = self.calls.internal.begin(purpose);
-                    self.open_batch = true;
-                    self.admit(Caller::Internal(id), call, Arrival { is_report, ..Arrival::default() });
+                    let caller = self.begin_internal_call(purpose);
+                    self.admit(caller, call, Arrival::default());
+                }
+                Action::ReportChecks { number, report } => {
+                    let caller = self.begin_internal_call(InternalCall::Registrations(number));
+                    self.admit_report(caller, report);
                 }
                 Action::Cancel(purpose) => self.cancel_internal_calls(|call| *call == purpose),
                 Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),
@@ -53,6 +53,12 @@ impl Agent {
                 }
             }
         }
+    }
+
+    /// Registers an internal call, which opens a batch just as an input does. Returns the call's caller.
+    fn begin_internal_call(&mut self, purpose: InternalCall) -> Caller {
+        self.open_batch = true;
+        Caller::Internal(self.calls.internal.begin(purpose))
     }
 
     /// Polls the gossip pools.
@@ -169,8 +175,10 @@ impl Agent {
             self.leadership.reconcile(&mut self.cx, &raft, &mut membership.gossip, &membership.holders, &self.store)
         {
             let result = match &proposal {
-                Proposal::Command(command) if !self.prepare_takeover(command, None) => Err(ChangeError::TooSoon),
-                Proposal::Command(command) => self.propose_command(command).ok_or(ChangeError::TooSoon),
+                Proposal::Command(command) => match self.prepare_takeover(command, None) {
+                    Readiness::Ready => self.propose_command(command).ok_or(ChangeError::TooSoon),
+                    Readiness::OwnerInDoubt | Readiness::ProposalFailed => Err(ChangeError::TooSoon),
+                },
                 Proposal::Change { change, .. } => self.correct_members(*change),
             };
             self.leadership.handle_proposed(self.cx.now, proposal, result);

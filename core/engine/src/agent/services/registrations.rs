@@ -13,7 +13,9 @@ use crate::disk::file::JobOutcome;
 use crate::id::Ticket;
 use crate::io::{Notice, Output};
 use crate::rules::acl::{Access, Authority};
-use crate::services::registrations::{Change, Counts, NODE_MAINTENANCE, RegistrationsOutput, is_same_id, mark_scripts};
+use crate::services::registrations::{
+    Change, Counts, InternalOutput, NODE_MAINTENANCE, RegistrationsOutput, is_same_id, mark_scripts,
+};
 use crate::time::Instant;
 
 impl Services {
@@ -259,22 +261,29 @@ impl Services {
     pub(crate) fn poll_registrations(&mut self, cx: &mut Context) {
         self.registrations.follow_tokens(&cx.config.acl);
         self.begin_writes(cx);
-        while let Some(output) = self.registrations.poll_output() {
+        while let Some(output) = self.registrations.poll_internal_output() {
             match output {
-                RegistrationsOutput::RunCheck(probe) => cx.output(Output::RunCheck(probe)),
-                RegistrationsOutput::CancelCheck(probe) => cx.output(Output::CancelCheck(probe)),
-                RegistrationsOutput::Ask { number, token, request } => {
-                    let token = (!token.is_empty()).then_some(token);
-                    let call = Call { datacenter: None, token, request: *request };
-                    cx.act(Action::Call(InternalCall::Registrations(number), call));
-                }
-                RegistrationsOutput::PersistStates(changes) => match self.registrations.unsynced_batch() {
-                    Some(same_size) => cx.write_unsynced(changes, same_size, WhenDurable::CheckStates),
-                    None => drop(cx.change_states(changes, WhenDurable::CheckStates)),
-                },
-                RegistrationsOutput::Persist(changes) => drop(cx.change_states(changes, WhenDurable::Nothing)),
-                RegistrationsOutput::Tell(event) => cx.notify(Notice::Local(event)),
+                InternalOutput::Public(output) => self.perform_registrations_output(cx, output),
+                InternalOutput::Report { number, report } => cx.act(Action::ReportChecks { number, report }),
             }
+        }
+    }
+
+    fn perform_registrations_output(&mut self, cx: &mut Context, output: RegistrationsOutput) {
+        match output {
+            RegistrationsOutput::RunCheck(probe) => cx.output(Output::RunCheck(probe)),
+            RegistrationsOutput::CancelCheck(probe) => cx.output(Output::CancelCheck(probe)),
+            RegistrationsOutput::Ask { number, token, request } => {
+                let token = (!token.is_empty()).then_some(token);
+                let call = Call { datacenter: None, token, request: *request };
+                cx.act(Action::Call(InternalCall::Registrations(number), call));
+            }
+            RegistrationsOutput::PersistStates(changes) => match self.registrations.unsynced_batch() {
+                Some(same_size) => cx.write_unsynced(changes, same_size, WhenDurable::CheckStates),
+                None => drop(cx.change_states(changes, WhenDurable::CheckStates)),
+            },
+            RegistrationsOutput::Persist(changes) => drop(cx.change_states(changes, WhenDurable::Nothing)),
+            RegistrationsOutput::Tell(event) => cx.notify(Notice::Local(event)),
         }
     }
 }

@@ -8,18 +8,28 @@
 use std::collections::BTreeMap;
 
 use crate::agent::Agent;
-use crate::agent::calls::Caller;
 use crate::agent::calls::write::Validated;
+use crate::agent::calls::{Arrival, Caller};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration};
 use crate::api::health::SERF_CHECK_ID;
 use crate::api::{Call, Error, Request, Response};
 use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
-use crate::services::registrations::is_same_id;
+use crate::services::registrations::{Report, is_same_id};
 use crate::state::store::catalog::complete;
 use crate::state::store::{Command, Store};
 
 impl Agent {
+    /// Accepts a report from this agent's anti-entropy. No other function converts a [`Report`] into a call, so the call
+    /// is always marked as a report.
+    pub(in crate::agent) fn admit_report(&mut self, caller: Caller, report: Report) {
+        let Report { node_name, node_id, results } = report;
+        let node = Node { name: node_name, id: node_id, ..Node::default() };
+        let registration = Box::new(Registration { node, service: None, checks: results });
+        let call = Call::new(catalog::Request::RegisterKeepingNode(registration));
+        self.admit(caller, call, Arrival { is_report: true, ..Arrival::default() });
+    }
+
     /// Returns whether a call is a report from the agent whose ID it names. A server that relays a report has made the
     /// same check.
     pub(super) fn is_genuine_report(&self, caller: Caller, call: &Call) -> bool {

@@ -66,3 +66,5 @@ mod takeover;
 mod wake;
 mod write;
 mod write_history;
+
+pub(super) use takeover::Readiness;

@@ -7,6 +7,19 @@ use crate::api::{Error, Request, catalog, session};
 use crate::id::Ticket;
 use crate::peers::link::Sender;
 use crate::state::store::Command;
+use crate::time::Instant;
+
+/// The outcome of [`Agent::prepare_takeover`].
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub(in crate::agent) enum Readiness {
+    /// The command may be proposed. The log has the end of every session that must end first.
+    Ready,
+    /// The command must wait until the leader knows which agent owns the node. Nothing was proposed.
+    OwnerInDoubt,
+    /// The end of a session could not be proposed, so the command must not follow. Earlier ends stay in the log.
+    ProposalFailed,
+}
 
 impl Agent {
     /// Returns whether a call's command may be proposed now. Otherwise, holds or fails the call.
@@ -20,10 +33,18 @@ impl Agent {
         // Give up early enough to answer before a forwarding agent times out.
         let deadline = open.leader_deadline.min(open.opened + self.cx.config.limits.forward_wait * 3 / 4);
         let sender = open.relayed_for.as_deref().copied().or_else(|| local_sender(open.caller));
-        if self.prepare_takeover(command, sender) {
-            return true;
+        match self.prepare_takeover(command, sender) {
+            Readiness::Ready => true,
+            // A proposal can fail briefly, as during a handover. A lasting cause fails the call in both cases.
+            Readiness::OwnerInDoubt | Readiness::ProposalFailed => {
+                self.hold_or_fail_takeover(ticket, node, deadline);
+                false
+            }
         }
+    }
 
+    /// Holds a call for another attempt. Fails the call if the log accepts no writes, or if `deadline` is too close.
+    fn hold_or_fail_takeover(&mut self, ticket: Ticket, node: &str, deadline: Instant) {
         if let Err(error) = self.claim_space(0) {
             self.calls.reply(ticket, Err(error));
         } else if self.cx.now + self.cx.config.raft.heartbeat_interval * 2 < deadline {
@@ -32,19 +53,17 @@ impl Agent {
             let problem = format!("node {node} still belongs to another agent: try again, or use a unique node name");
             self.calls.reply(ticket, Err(Error::Invalid(problem)));
         }
-        false
     }
 
-    /// Proposes the end of a replaced agent's sessions, if `command` gives its node to a newcomer. Returns whether the
-    /// command may follow.
-    pub(in crate::agent) fn prepare_takeover(&mut self, command: &Command, sender: Option<Sender>) -> bool {
+    /// Proposes the end of a replaced agent's sessions, if `command` gives its node to a newcomer.
+    pub(in crate::agent) fn prepare_takeover(&mut self, command: &Command, sender: Option<Sender>) -> Readiness {
         let gossip = &self.membership.gossip;
         let mut store = &self.store;
         if let Command::Register(registration) = command {
             let node = &registration.node;
             let changes_id = store.node(&node.name).is_some_and(|stored| stored.id != node.id);
             if !changes_id || gossip.listed_member(&node.name).is_none() {
-                return true;
+                return Readiness::Ready;
             }
             // The log may hold further sessions of the previous agent, or the same takeover and the newcomer's sessions.
             let log = self.raft.log();
@@ -53,11 +72,16 @@ impl Agent {
 
         let cx = TakeoverContext { now: self.cx.now, gossip, holders: &self.membership.holders, store };
         match self.leadership.decide_takeover(command, sender, cx) {
-            Decision::Proceed => true,
-            Decision::Wait => false,
-            Decision::EndSessions(sessions) => sessions
-                .into_iter()
-                .all(|id| self.propose_command(&Command::DestroySession { id, expired: false }).is_some()),
+            Decision::Proceed => Readiness::Ready,
+            Decision::Wait => Readiness::OwnerInDoubt,
+            Decision::EndSessions(sessions) => {
+                for id in sessions {
+                    if self.propose_command(&Command::DestroySession { id, expired: false }).is_none() {
+                        return Readiness::ProposalFailed;
+                    }
+                }
+                Readiness::Ready
+            }
         }
     }
 }

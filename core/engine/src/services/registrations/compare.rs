@@ -27,6 +27,10 @@ impl Registrations {
                 SyncAction::Wait => return,
                 SyncAction::Read(numbers) => return self.begin_reads(numbers),
                 SyncAction::Write => {
+                    // Reports go first, or the refused writes of a check that keeps changing would starve them.
+                    if self.send_report(now) {
+                        continue;
+                    }
                     let Some((write, token, request)) = self.next_write(now) else { return };
                     let number = self.sync.begin_write(write);
                     self.ask(number, &token, request);
@@ -36,11 +40,8 @@ impl Registrations {
     }
 
     pub(super) fn ask(&mut self, number: u64, token: &str, request: impl Into<Request>) {
-        self.outputs.push_back(RegistrationsOutput::Ask {
-            number,
-            token: token.to_owned(),
-            request: Box::new(request.into()),
-        });
+        let output = RegistrationsOutput::Ask { number, token: token.to_owned(), request: Box::new(request.into()) };
+        self.outputs.push_back(output.into());
     }
 
     /// Handles the reply to a request.
@@ -113,10 +114,6 @@ impl Registrations {
         if self.sync.node() == NodeRow::Differs {
             let write = self.write(now, String::new(), Vec::new(), true);
             return Some((write, String::new(), self.registration(None, Vec::new())));
-        }
-        // Reports go first, or the refused writes of a check that keeps changing would starve them.
-        if let Some((write, request)) = self.next_report(now) {
-            return Some((write, String::new(), request));
         }
 
         let item = self.item_to_write()?;

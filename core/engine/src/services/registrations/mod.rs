@@ -94,6 +94,7 @@ pub(crate) use maintenance::id_of as maintenance_id;
 pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 pub use persisted::StateFileChange;
 pub use registry::{Counts, Origin};
+pub(crate) use reports::Report;
 
 use crate::api;
 use crate::api::catalog::{Check, Node, Service};
@@ -143,6 +144,23 @@ pub enum RegistrationsOutput {
     Tell(RegistrationEvent),
 }
 
+/// An action for the agent, including the actions that the closed [`RegistrationsOutput`] cannot express.
+#[derive(Debug)]
+pub(crate) enum InternalOutput {
+    Public(RegistrationsOutput),
+    /// Sends a report with the agent's token. The reply goes to [`Registrations::handle_answer`].
+    Report {
+        number: u64,
+        report: Report,
+    },
+}
+
+impl From<RegistrationsOutput> for InternalOutput {
+    fn from(output: RegistrationsOutput) -> Self {
+        Self::Public(output)
+    }
+}
+
 /// The services and checks that are registered with this agent.
 #[derive(Debug)]
 pub struct Registrations {
@@ -174,7 +192,7 @@ pub struct Registrations {
     /// Whether anti-entropy is paused.
     is_sync_paused: bool,
     startup: Startup,
-    outputs: VecDeque<RegistrationsOutput>,
+    outputs: VecDeque<InternalOutput>,
 }
 
 impl Registrations {
@@ -353,16 +371,25 @@ impl Registrations {
 
     /// Returns the next action for the agent to carry out.
     pub fn poll_output(&mut self) -> Option<RegistrationsOutput> {
-        // The agent takes its writes with `poll_write` first. Other callers do not report outcomes.
+        // Callers of this method do not report the outcomes of writes.
         if let Some((number, files)) = self.poll_write() {
             self.writer.complete(number);
             return Some(RegistrationsOutput::Persist(files));
         }
+        match self.poll_internal_output()? {
+            InternalOutput::Public(output) => Some(output),
+            InternalOutput::Report { .. } => unreachable!("only the agent enables reports, and it polls them itself"),
+        }
+    }
+
+    /// Returns the next action, which may be a report. The caller takes the writes of definitions from
+    /// [`poll_write`](Self::poll_write).
+    pub(crate) fn poll_internal_output(&mut self) -> Option<InternalOutput> {
         self.outputs.pop_front()
     }
 
     fn notify(&mut self, event: RegistrationEvent) {
-        self.outputs.push_back(RegistrationsOutput::Tell(event));
+        self.outputs.push_back(RegistrationsOutput::Tell(event).into());
     }
 
     /// Checks the invariants, for tests and simulations.
@@ -372,6 +399,7 @@ impl Registrations {
     pub fn assert_invariants(&self) {
         self.registry.assert_invariants();
         self.sync.assert_invariants();
+        self.writer.assert_invariants();
     }
 }
 

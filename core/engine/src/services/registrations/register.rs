@@ -304,7 +304,7 @@ impl Registrations {
     pub(super) fn cancel_check(&mut self, check: &str) {
         self.first_runs.finish(check);
         if let Some(run) = self.schedule.cancel(check) {
-            self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
+            self.outputs.push_back(RegistrationsOutput::CancelCheck(run).into());
         }
     }
 

@@ -6,27 +6,46 @@
 //! The refusal therefore stays visible until that token works again, or the check gets another one.
 
 use super::item::Item;
-use super::sync::{MAX_WRITE_BYTES, MAX_WRITE_CHECKS, Write};
-use super::{RegistrationEvent, Registrations};
-use crate::api::catalog::{self, Check, Node, Registration};
-use crate::api::{Error, Reply, Request, Response};
+use super::sync::{MAX_WRITE_BYTES, MAX_WRITE_CHECKS, NodeRow, Write};
+use super::{InternalOutput, RegistrationEvent, Registrations};
+use crate::api::catalog::Check;
+use crate::api::{Error, Reply, Response};
 use crate::peers::wire;
 use crate::time::Instant;
 
+/// The results of some checks of one service, or of the node.
+///
+/// This type is not a `Request`, so a report cannot be sent as an ordinary registration, which would replace the checks'
+/// definitions with empty ones.
+#[derive(Debug)]
+pub(crate) struct Report {
+    pub(crate) node_name: String,
+    pub(crate) node_id: String,
+    /// The checks, without their definitions.
+    pub(crate) results: Vec<Check>,
+}
+
 impl Registrations {
-    /// Allows reports. The caller must mark each request for which [`is_report`](Self::is_report) holds, or the servers
-    /// would take it for a registration.
+    /// Allows reports, which [`poll_internal_output`](Self::poll_internal_output) returns.
     pub(crate) const fn enable_reports(&mut self) {
         self.sync.may_report = true;
     }
 
-    /// Returns whether the request with this number is a report.
-    pub(crate) fn is_report(&self, number: u64) -> bool {
-        self.sync.is_report(number)
+    /// Sends the next report. Returns `false` if no report can be sent now.
+    pub(super) fn send_report(&mut self, now: Instant) -> bool {
+        // The node's own write precedes all others.
+        if self.sync.node() == NodeRow::Differs {
+            return false;
+        }
+
+        let Some((write, report)) = self.next_report(now) else { return false };
+        let number = self.sync.begin_write(write);
+        self.outputs.push_back(InternalOutput::Report { number, report });
+        true
     }
 
     /// Returns the next report, which covers checks of one service.
-    pub(super) fn next_report(&mut self, now: Instant) -> Option<(Write, Request)> {
+    fn next_report(&mut self, now: Instant) -> Option<(Write, Report)> {
         let is_ready = |check: &&Check| {
             self.sync.unreported().contains(&check.id)
                 && !self.sync.is_busy(&check.service_id, Some(&Item::Check(check.id.clone())))
@@ -45,9 +64,7 @@ impl Registrations {
         }
 
         let write = self.sync.take_report(now, service, &checks);
-        let node = Node { name: self.node.name.clone(), id: self.node.id.clone(), ..Node::default() };
-        let report = Registration { node, service: None, checks };
-        Some((write, catalog::Request::RegisterKeepingNode(Box::new(report)).into()))
+        Some((write, Report { node_name: self.node.name.clone(), node_id: self.node.id.clone(), results: checks }))
     }
 
     /// Handles the servers' decision about a report. After a refusal, the next change or comparison causes another one.

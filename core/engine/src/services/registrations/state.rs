@@ -85,7 +85,7 @@ impl Registrations {
         if self.schedule.is_stopping {
             return;
         }
-        self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
+        self.outputs.push_back(RegistrationsOutput::CancelCheck(run).into());
         self.handle_check_result(now, run, CheckResult::TimedOut);
     }
 
@@ -119,7 +119,7 @@ impl Registrations {
                 check.evidence.run_started = Some(now);
             }
             self.schedule.expect_result(id, now, timeout);
-            self.outputs.push_back(RegistrationsOutput::RunCheck(CheckRun { id, question: kind, timeout }));
+            self.outputs.push_back(RegistrationsOutput::RunCheck(CheckRun { id, question: kind, timeout }).into());
         }
     }
 

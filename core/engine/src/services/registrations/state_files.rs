@@ -212,7 +212,7 @@ impl Registrations {
                 // A service must be able to report a full disk. An empty file needs no blocks, and restores as critical.
                 if !tickets.is_empty() {
                     files.batch = Some(Batch::Erasure { tickets });
-                    self.outputs.push_back(RegistrationsOutput::PersistStates(vec![erase_state(&id)]));
+                    self.outputs.push_back(RegistrationsOutput::PersistStates(vec![erase_state(&id)]).into());
                 }
                 Vec::new()
             }
@@ -247,7 +247,9 @@ impl Registrations {
         let changes = if self.state_files.has_just_synced { None } else { self.begin_synced_batch() };
         let changes = changes.or_else(|| self.begin_unsynced_batch(now)).or_else(|| self.begin_synced_batch());
         self.state_files.has_just_synced = matches!(self.state_files.batch, Some(Batch::Synced { .. }));
-        self.outputs.extend(changes.map(RegistrationsOutput::PersistStates));
+        if let Some(changes) = changes {
+            self.outputs.push_back(RegistrationsOutput::PersistStates(changes).into());
+        }
     }
 
     fn has_queued_states(&self) -> bool {

@@ -293,10 +293,6 @@ impl Sync {
         }
     }
 
-    pub(super) fn is_report(&self, number: u64) -> bool {
-        self.writes.get(&number).is_some_and(|write| write.is_report)
-    }
-
     /// Returns whether a check's latest result may still reach the catalog, through a write or a report.
     pub(super) fn is_result_pending(&self, id: &str) -> bool {
         let item = Item::Check(id.to_owned());
@@ -708,6 +704,7 @@ impl Sync {
             services.len(),
             "two writes for the same service are in flight"
         );
+        self.waits.assert_invariants();
     }
 }
 

@@ -15,7 +15,8 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// The waiting calls.
 ///
-/// Invariant: `remaining` counts each call's entries in `changes`, and `deadlines` has the same calls.
+/// Invariant: `remaining` counts each call's entries in `changes`, and `deadlines` has the same calls. No call waits
+/// while waiting is suspended.
 #[derive(Debug, Default)]
 pub(super) struct Waits {
     /// The awaited revisions of each item. No list is empty.
@@ -103,5 +104,23 @@ impl Waits {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.deadlines.next()
+    }
+
+    /// Panics if an invariant does not hold.
+    pub(super) fn assert_invariants(&self) {
+        let mut counts: BTreeMap<Ticket, usize> = BTreeMap::new();
+        for (item, awaited) in &self.changes {
+            assert!(!awaited.is_empty(), "{item:?} has an empty list of awaited revisions");
+            for (_, ticket) in awaited {
+                *counts.entry(*ticket).or_default() += 1;
+            }
+        }
+        assert_eq!(self.remaining, counts, "a call's count differs from the changes that it awaits");
+
+        for ticket in self.remaining.keys() {
+            assert!(self.deadlines.get(ticket).is_some(), "the waiting call {ticket:?} has no deadline");
+        }
+        assert_eq!(self.deadlines.len(), self.remaining.len(), "a call has a deadline but does not wait");
+        assert!(!self.is_suspended || self.remaining.is_empty(), "a call waits while waiting is suspended");
     }
 }

@@ -26,7 +26,7 @@ const MAX_BACKLOG: usize = 16_384;
 /// The changes that are not durable yet, numbered in the order of their requests.
 ///
 /// Invariant: a change is in at most one of `ready`, `writing` and `failed`. A change in none of them waits for an
-/// earlier one.
+/// earlier one. A change in `writing` or `failed` waits for no other.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     queued: BTreeMap<u64, Queued>,
@@ -120,6 +120,37 @@ impl Writer {
             tickets.append(&mut self.queued.get_mut(&number).expect("a chain has only queued changes").tickets);
         }
         tickets
+    }
+
+    /// Panics if an invariant does not hold.
+    pub(super) fn assert_invariants(&self) {
+        let mut scheduled = BTreeSet::new();
+        for number in self.ready.iter().chain(&self.writing).chain(&self.failed) {
+            assert!(self.queued.contains_key(number), "change {number} is scheduled but not queued");
+            assert!(scheduled.insert(*number), "change {number} is scheduled twice");
+        }
+
+        // The index is sorted by item and then by number, so an entry directly follows the one that it waits for.
+        let mut blocked = BTreeSet::new();
+        let mut last_item = None;
+        for (item, number) in &self.by_item {
+            let has_item = self.queued.get(number).is_some_and(|queued| queued.change.items.contains(item));
+            assert!(has_item, "the index lists {item:?} for change {number}, which lacks it");
+            if last_item == Some(item) {
+                blocked.insert(*number);
+            }
+            last_item = Some(item);
+        }
+        let items: usize = self.queued.values().map(|queued| queued.change.items.len()).sum();
+        assert_eq!(self.by_item.len(), items, "the index lacks an item of a queued change");
+
+        for number in self.queued.keys() {
+            assert!(*number <= self.last_number, "the number of change {number} would be used again");
+            assert!(scheduled.contains(number) || blocked.contains(number), "change {number} would never begin");
+        }
+        for number in self.writing.iter().chain(&self.failed) {
+            assert!(!blocked.contains(number), "change {number} has overtaken an earlier change to the same item");
+        }
     }
 }
 
