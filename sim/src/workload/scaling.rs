@@ -17,6 +17,9 @@ const KEY: &str = "scaling";
 /// The time after which the operator acts on a bootstrap that asks for `bootstrap_expect` on all servers.
 const CORRECTED_MS: u64 = 2_000;
 
+/// The protocol of the first release that bootstraps with passive servers, which have no `bootstrap_expect`.
+const PASSIVE_SINCE: Protocol = Protocol::V13;
+
 pub(super) const KIND: Kind = Kind {
     key: KEY,
     draw: |rng, _| json(&Scaling::draw(rng)),
@@ -39,34 +42,85 @@ impl Scaling {
             reconnect_timeout_ms: *rng.pick(&[1_000, 5_000, 10_000]),
         }
     }
+
+    /// Divides the servers into those with and without `bootstrap_expect`.
+    fn founders(&self, servers: usize) -> Founders {
+        let (mut passive, mut expecting): (Vec<usize>, Vec<usize>) =
+            (0..servers).partition(|host| self.passive.get(*host) == Some(&true));
+        // Only a server with a value can propose a cluster.
+        if expecting.is_empty() {
+            expecting.extend(passive.pop());
+        }
+        Founders { passive, expecting }
+    }
+}
+
+/// The hosts of the servers that found the cluster, in ascending order.
+#[derive(Debug)]
+struct Founders {
+    /// The servers without `bootstrap_expect`.
+    passive: Vec<usize>,
+    /// The servers with `bootstrap_expect`.
+    expecting: Vec<usize>,
 }
 
 /// Adds this workload to every other generated plan, and to each plan that `needs_timeout`.
 pub(crate) fn add(plan: &mut Plan, needs_timeout: bool) {
     let rng = &mut stream(plan.seed, Stream::Workload(KEY, 1));
     let mut settings = Scaling::draw(rng);
+    if needs_timeout {
+        plan.workloads.insert(KEY.to_owned(), json(&settings));
+        return;
+    }
+
     // A key rotation does not wait for a removed agent, which then cannot return.
     let rotates_keys = plan.has(keyring::KIND.key) || plan.has(wan_keys::KIND.key);
-    if !needs_timeout && (rotates_keys || rng.one_in(2)) {
+    if rotates_keys || rng.one_in(2) {
         settings.reconnect_timeout_ms = 0;
     }
-    if needs_timeout || rng.one_in(2) {
+    if rng.one_in(2) {
         plan.workloads.insert(KEY.to_owned(), json(&settings));
     }
 }
 
-/// Gives the `passive` servers a value, if an earlier release or their snapshot may keep the cluster from forming.
-fn correct(world: &mut World, passive: Vec<usize>) -> CheckOutcome {
-    let servers = world.plan.servers();
+/// Returns whether a server runs a release that cannot bootstrap with passive servers.
+fn has_server_without_passive_support(world: &World) -> bool {
+    world.hosts[..world.plan.servers()].iter().any(|host| host.config.protocol < PASSIVE_SINCE)
+}
+
+/// Returns whether only `passive` servers have a snapshot to start from. The proposer needs a value and the snapshot.
+fn snapshot_lacks_proposer(world: &World, passive: &[usize]) -> bool {
     let has_snapshot = |host: &usize| world.hosts[*host].disk.contents(bootstrap::FILE).is_some();
-    let holders: Vec<usize> = (0..servers).filter(has_snapshot).collect();
-    let lacks_proposer = !holders.is_empty() && holders.iter().all(|host| passive.contains(host));
-    if world.record.raft.members().is_some() || !lacks_proposer && !world.plan.has(upgrade::KIND.key) {
+    let holders: Vec<usize> = (0..world.plan.servers()).filter(has_snapshot).collect();
+    !holders.is_empty() && holders.iter().all(|host| passive.contains(host))
+}
+
+/// Gives the new build to the servers that need it for a bootstrap: the passive servers and one proposer.
+///
+/// The lowest ID with a value would normally propose. That server keeps the previous release, so that another server
+/// must propose in its place. If no other server has a value, all servers keep the previous release.
+fn upgrade_before_bootstrap(world: &mut World, founders: &Founders) {
+    let [_, .., proposer] = founders.expecting[..] else { return };
+    for host in founders.passive.iter().copied().chain([proposer]) {
+        // The `upgrade` workload knows only two builds, so this is its new build and not `PASSIVE_SINCE`.
+        world.hosts[host].config.protocol = Protocol::NEWEST;
+    }
+}
+
+/// Gives the `passive` servers a value and restarts them, if the cluster has not formed and may be unable to.
+///
+/// `began_with_old_release` tells whether the servers were set up with a release from before [`PASSIVE_SINCE`].
+fn correct_bootstrap(world: &mut World, passive: &[usize], began_with_old_release: bool) -> CheckOutcome {
+    let has_formed = world.record.raft.members().is_some();
+    // The servers' current builds do not decide this, because a rollback can bring the old release back.
+    let may_be_stuck = began_with_old_release || snapshot_lacks_proposer(world, passive);
+    if has_formed || !may_be_stuck {
         return Ok(());
     }
 
-    for host in passive {
-        world.hosts[host].config.gossip.bootstrap_expect = servers as u32;
+    let servers = world.plan.servers() as u32;
+    for &host in passive {
+        world.hosts[host].config.gossip.bootstrap_expect = servers;
         if world.agent(host).is_some() {
             world.stop_host(host, false)?;
             world.start_host(host)?;
@@ -83,27 +137,27 @@ impl Workload for Scaling {
     fn prepare(&mut self, world: &mut World) -> CheckOutcome {
         let timeout = (self.reconnect_timeout_ms > 0).then(|| Duration::from_millis(self.reconnect_timeout_ms));
         world.hosts.iter_mut().for_each(|host| host.reconnect_timeout = timeout);
-        if !world.plan.pool.as_ref().is_some_and(|pool| pool.expects) {
+        let uses_bootstrap_expect = world.plan.pool.as_ref().is_some_and(|pool| pool.expects);
+        if !uses_bootstrap_expect {
             return Ok(());
         }
 
-        let (mut passive, with_value): (Vec<usize>, Vec<usize>) =
-            (0..world.plan.servers()).partition(|host| self.passive.get(*host) == Some(&true));
-        if with_value.is_empty() {
-            passive.pop();
-        }
-        for host in &passive {
+        let founders = self.founders(world.plan.servers());
+        for host in &founders.passive {
             world.hosts[*host].config.gossip.bootstrap_expect = 0;
         }
 
-        // The lowest ID with a value keeps the previous release, so another server must propose in its place.
-        if world.plan.has(upgrade::KIND.key) && with_value.len() > 1 {
-            for host in passive.iter().chain(with_value.last()) {
-                world.hosts[*host].config.protocol = Protocol::NEWEST;
-            }
+        let began_with_old_release = has_server_without_passive_support(world);
+        // Without an upgrade, the plan pins the old release for the whole run.
+        let has_new_build = world.plan.has(upgrade::KIND.key);
+        if began_with_old_release && has_new_build {
+            upgrade_before_bootstrap(world, &founders);
         }
+
         let after = Duration::from_millis(CORRECTED_MS.min(world.plan.fault_ms));
-        world.schedule(after, "the operator checks the bootstrap", move |world| correct(world, passive));
+        world.schedule(after, "the operator checks the bootstrap", move |world| {
+            correct_bootstrap(world, &founders.passive, began_with_old_release)
+        });
         Ok(())
     }
 }
