@@ -33,6 +33,7 @@
 //!   An agent can report the results of its existing checks with its own token.
 //!   It can read its own catalog rows in pages. The store records whether the cluster is older than this version.
 //!   A leader can ask its followers whether their gossip works.
+//! - Version 14 is that of release 0.7.0. Its messages and commands are those of version 13.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
@@ -72,8 +73,10 @@ impl Protocol {
     pub const V12: Self = Self(12);
     /// Adds the lasting suspension of the default quota, and replies with caveats.
     pub const V13: Self = Self(13);
+    /// The version of release 0.7.0.
+    pub const V14: Self = Self(14);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::V13;
+    pub const NEWEST: Self = Self::V14;
 
     /// Returns the file format version to write while this protocol version is active.
     ///
@@ -87,8 +90,7 @@ impl Protocol {
     /// Returns the protocol version that corresponds to a file format version, or `None` if the format version is unknown.
     #[must_use]
     pub(crate) fn from_files(version: u32, base: u32) -> Option<Self> {
-        let known = [Self::V7, Self::V8, Self::V9, Self::V10, Self::V11, Self::V12, Self::V13];
-        known.into_iter().find(|protocol| protocol.of_files(base) == version)
+        (Self::V7.0..=Self::NEWEST.0).map(Self).find(|protocol| protocol.of_files(base) == version)
     }
 }
 

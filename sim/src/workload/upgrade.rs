@@ -55,8 +55,16 @@ pub(crate) fn prefer_previous_release(seed: u64, settings: &mut Value) {
 }
 
 /// The protocols of the releases. The oldest and the newest are drawn twice as often.
-const RELEASES: [Protocol; 7] =
-    [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::V12, Protocol::V12];
+const RELEASES: [Protocol; 8] = [
+    Protocol::V7,
+    Protocol::V7,
+    Protocol::V9,
+    Protocol::V10,
+    Protocol::V11,
+    Protocol::V12,
+    Protocol::V13,
+    Protocol::V13,
+];
 
 /// The operator's pause once three quarters of the fault phase have passed, and the upgrade must be completed.
 const HURRIED_PAUSE: Duration = Duration::from_millis(100);

@@ -21,6 +21,7 @@ pub(super) const SECOND: Release = Release { commit: "78c5138", protocol: "9" };
 pub(super) const THIRD: Release = Release { commit: "2ccb76f", protocol: "10" };
 pub(super) const FOURTH: Release = Release { commit: "19c16d0", protocol: "11" };
 pub(super) const FIFTH: Release = Release { commit: "1a691fb", protocol: "12" };
+pub(super) const SIXTH: Release = Release { commit: "34a9400", protocol: "13" };
 
 /// Unpacks the released binary into the target directory, where all tests share it, and returns its path. The error
 /// explains why the binary is unavailable.

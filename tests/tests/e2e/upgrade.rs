@@ -19,10 +19,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::acl::{ROOT, ask, configured, wait_for_tokens};
-use super::releases::{FIFTH, FIRST, FOURTH, Release, SECOND, THIRD, unpack};
+use super::releases::{FIFTH, FIRST, FOURTH, Release, SECOND, SIXTH, THIRD, unpack};
 
 /// The protocol version that is active once all servers have been upgraded.
-const PROTOCOL: &str = "13";
+const PROTOCOL: &str = "14";
 const GOSSIP_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 /// The names of three servers and two client agents. The agent `stays` remains a member when it is stopped. The agent
 /// `leaves` leaves the pool, which is the default behavior.
@@ -607,6 +607,11 @@ fn fifth_release_is_upgraded_under_load() {
 }
 
 #[test]
+fn sixth_release_is_upgraded_under_load() {
+    upgrade(SIXTH, 101);
+}
+
+#[test]
 fn partial_upgrade_of_first_release_is_rolled_back_under_load() {
     upgrade_partially_and_roll_back(FIRST, 11);
 }
@@ -629,6 +634,11 @@ fn partial_upgrade_of_fourth_release_is_rolled_back_under_load() {
 #[test]
 fn partial_upgrade_of_fifth_release_is_rolled_back_under_load() {
     upgrade_partially_and_roll_back(FIFTH, 91);
+}
+
+#[test]
+fn partial_upgrade_of_sixth_release_is_rolled_back_under_load() {
+    upgrade_partially_and_roll_back(SIXTH, 111);
 }
 
 fn upgrade(release: Release, first_address: u8) {
