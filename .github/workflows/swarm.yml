@@ -1,5 +1,5 @@
-# Runs fresh seeds of every simulator scenario each night. A shard that fails uploads its log, the plan of each failing
-# seed, and the shrunk plan and picture of its first failure. Replay a plan with `lictor-sim run --plan FILE`.
+# Runs `.ci/full` and fresh seeds of every simulator scenario each night. A shard that fails uploads its log, the plan of
+# each failing seed, and the shrunk plan and picture of its first failure. Replay a plan with `lictor-sim run --plan FILE`.
 name: Swarm
 
 on:
@@ -15,6 +15,25 @@ defaults:
     shell: bash
 
 jobs:
+  full:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup update stable
+      # The script installs Debian packages only as root.
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends shellcheck valgrind
+      - run: .ci/full
+      - uses: actions/upload-artifact@v6
+        if: failure()
+        with:
+          name: failures-full-attempt-${{ github.run_attempt }}
+          path: |
+            target/failure*
+            target/ci/*.log
+
   swarm:
     strategy:
       fail-fast: false

@@ -1,4 +1,4 @@
-//! Tests that a simulation run depends only on its plan and the code. `.ci/seeds` checks this for every scenario.
+//! Tests that a simulation run depends only on its plan and the code. `.ci/full` checks this for every scenario.
 
 use lictor_sim::coverage::missing;
 use lictor_sim::run::{Kernel, run};

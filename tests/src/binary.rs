@@ -58,7 +58,8 @@ fn build(profile: &Path) {
     let target = profile.parent().expect("a profile's directory lies in the target directory");
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--package", "lictor", "--profile", name]).arg("--target-dir").arg(target);
+    // `--package` would select other features than the tests have, and compile the dependencies again.
+    build.args(["build", "--quiet", "--bin", "lictor", "--profile", name]).arg("--target-dir").arg(target);
     let built = build.current_dir(workspace()).status().expect("cargo can be run");
     assert!(built.success(), "the binary under test could not be built");
 }

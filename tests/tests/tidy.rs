@@ -127,6 +127,14 @@ fn tests_reuse_the_build_of_readmes_first_command() {
 }
 
 #[test]
+fn tests_of_one_crate_reuse_the_build_of_all_tests() {
+    let selected = features(&["-p", "lictor-test-features"]);
+    let workspace = features(&["--workspace"]);
+    let differing: Vec<_> = workspace.difference(&selected).collect();
+    assert!(differing.is_empty(), "tests/features/Cargo.toml must enable these packages and features: {differing:?}");
+}
+
+#[test]
 fn the_client_is_built_without_the_engine() {
     let client = built_from("lictor-client");
     for banned in ["lictor-core", "lictor-raft", "lictor-gossip"] {

@@ -1,10 +1,10 @@
 //! Runs a test in a child process while one of its prerequisites is missing. The test harness captures the test's
 //! output as usual.
 
-use std::env;
-use std::process::Command;
+use std::process::{self, Command};
+use std::{env, fs, thread};
 
-use lictor_test_require::{require, require_full_size, require_program};
+use lictor_test_require::{require, require_full_size, require_program, sweep};
 
 const NESTED: &str = "LICTOR_TEST_REQUIRE_NESTED";
 
@@ -53,4 +53,24 @@ fn large_test_runs_only_in_the_long_mode_and_cannot_skip_in_ci() {
 fn available_prerequisite_is_returned() {
     assert!(require_program("sh"));
     assert_eq!(require("number", "7".parse::<u8>()), Some(7));
+}
+
+#[test]
+fn sweep_records_its_executable_and_thread() {
+    const TEST: &str = "sweep_records_its_executable_and_thread";
+    if env::var_os(NESTED).is_some() {
+        assert_eq!(sweep(1, 2), 1);
+        assert_eq!(thread::spawn(|| sweep(1, 2)).join().unwrap(), 1);
+        return;
+    }
+    let executable = env::current_exe().unwrap();
+    let log = format!("{}/sweeps-{}", env!("CARGO_TARGET_TMPDIR"), process::id());
+    let mut command = Command::new(&executable);
+    command.args(["--exact", TEST, "--test-threads=2"]).env(NESTED, "1").env_remove("LICTOR_TEST_SWEEPS");
+    let output = command.env("LICTOR_TEST_SWEEP_LOG", &log).output().unwrap();
+    let recorded = fs::read_to_string(&log).unwrap();
+    fs::remove_file(&log).unwrap();
+
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(recorded, format!("{0}\t{TEST}\n{0}\t\n", executable.display()));
 }

@@ -120,7 +120,7 @@ fn choose_snapshot(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     history.check(&recovered.log, chosen.unwrap_or_default(), is_replaced)?;
     let kept: Vec<_> = usable.iter().take(2).map(|(position, size, _)| (*position, *size)).collect();
     let obsolete = damaged.iter().chain(usable.iter().skip(2)).map(|(position, ..)| snapshot_name(*position));
-    let source = chosen.map_or_else(|| "the log alone".to_owned(), snapshot_name);
+    let source = chosen.map_or_else(|| "from the log alone".to_owned(), snapshot_name);
     let names = |(line, (position, ..)): (&String, &(Position, u64, bool))| {
         line.contains(&snapshot_name(*position)) && line.contains(&source)
     };

@@ -246,6 +246,22 @@ fn job_runs_from_event_to_exit_code() {
 }
 
 #[test]
+fn job_missing_on_a_server_is_read_from_the_leader() {
+    let mut harness = Harness::new(enabled());
+    harness.handle_event();
+    harness.answer_job(None);
+    assert_eq!(key(&harness.answer_job(None)), (&*path().job(), Consistency::Consistent));
+    assert_eq!(harness.events, [JobEvent::NoJob { place: path() }]);
+    assert!(harness.runner.is_empty() && harness.requests.is_empty());
+
+    let mut harness = Harness::new(enabled());
+    harness.handle_event();
+    harness.answer(RequestKind::Work, Err(Error::NoLeader));
+    harness.answer_job(Some(SECOND));
+    assert_eq!(key(harness.request(RequestKind::Work).unwrap()).0, &*path().ack(NODE));
+}
+
+#[test]
 fn unreadable_and_invalid_jobs_are_not_acknowledged() {
     for (reply, expected) in [
         (Err(Error::NoLeader), JobEvent::Unread { place: path(), error: Error::NoLeader }),
@@ -371,6 +387,29 @@ fn output_beyond_the_limit_is_replaced_by_a_notice() {
     assert_eq!(harness.accept(), ("n1/exit".to_owned(), "0".into()));
     assert_eq!(harness.take_actions(), []);
     assert!(harness.events.contains(&JobEvent::Truncated { place: path(), limit: 10 }));
+}
+
+#[test]
+fn rejected_write_terminates_the_command() {
+    let mut harness = Harness::running(enabled(), SECOND);
+    harness.write(b"x");
+    harness.pass(SECOND);
+    harness.write(b"y");
+    harness.answer(RequestKind::Work, Ok(Response::Done(false)));
+    assert_eq!(harness.take_actions(), [Action::Discard { id: RunId(1) }, signal(Signal::Terminate)]);
+    harness.pass(GRACE - Duration::from_millis(1));
+    assert_eq!(harness.take_actions(), []);
+    harness.pass(Duration::from_millis(1));
+    assert_eq!(harness.take_actions(), [signal(Signal::Kill)]);
+    harness.pass(SECOND * 1000);
+    assert_eq!(
+        (harness.take_actions(), harness.runner.len()),
+        (vec![], 1),
+        "the job is tracked until its process exits"
+    );
+    harness.exit(None);
+    assert!(harness.runner.is_empty() && harness.requests.is_empty());
+    assert_eq!(harness.kv.len(), 1, "{:?}", harness.kv);
 }
 
 #[test]
