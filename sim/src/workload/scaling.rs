@@ -89,9 +89,10 @@ fn has_server_without_passive_support(world: &World) -> bool {
 }
 
 /// Returns whether only `passive` servers have a snapshot to start from. The proposer needs a value and the snapshot.
-fn snapshot_lacks_proposer(world: &World, passive: &[usize]) -> bool {
+fn snapshot_lacks_proposer(world: &mut World, passive: &[usize]) -> bool {
+    let servers = 0..world.plan.servers();
     let has_snapshot = |host: &usize| world.hosts[*host].disk.contents(bootstrap::FILE).is_some();
-    let holders: Vec<usize> = (0..world.plan.servers()).filter(has_snapshot).collect();
+    let holders: Vec<usize> = servers.filter(has_snapshot).collect();
     !holders.is_empty() && holders.iter().all(|host| passive.contains(host))
 }
 
