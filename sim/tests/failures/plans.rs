@@ -111,7 +111,7 @@ fn no_call_is_logged_as_a_debug_dump() {
 #[test]
 fn seeds_upgrade_from_each_released_protocol() {
     let from = |seed| Plan::draw(seed, "upgrade").workloads["upgrade"]["from"].as_u64().unwrap();
-    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10, 11, 12].into());
+    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10, 11, 12, 13].into());
     for from in [6, Protocol::NEWEST.0 + 1] {
         let why = format!(r#"{{ "upgrade": {{ "from": {from} }} }}"#).parse::<Plan>().unwrap_err();
         assert!(why.contains("`from` must be a protocol version from 7 to"), "{why}");

@@ -29,7 +29,8 @@ impl Agent {
                 }
                 Action::ReportChecks { number, report } => {
                     let caller = self.begin_internal_call(InternalCall::Registrations(number));
-                    self.admit_report(caller, report);
+                    let (call, arrival) = report.into_call();
+                    self.admit(caller, call, arrival);
                 }
                 Action::Cancel(purpose) => self.cancel_internal_calls(|call| *call == purpose),
                 Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),

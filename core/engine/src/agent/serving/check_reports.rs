@@ -19,17 +19,18 @@ use crate::services::registrations::{Report, is_same_id};
 use crate::state::store::catalog::complete;
 use crate::state::store::{Command, Store};
 
-impl Agent {
-    /// Accepts a report from this agent's anti-entropy. No other function converts a [`Report`] into a call, so the call
-    /// is always marked as a report.
-    pub(in crate::agent) fn admit_report(&mut self, caller: Caller, report: Report) {
-        let Report { node_name, node_id, results } = report;
+impl Report {
+    /// Converts the report into a call, together with the mark that distinguishes it from a registration.
+    pub(in crate::agent) fn into_call(self) -> (Call, Arrival) {
+        let Self { node_name, node_id, results } = self;
         let node = Node { name: node_name, id: node_id, ..Node::default() };
         let registration = Box::new(Registration { node, service: None, checks: results });
         let call = Call::new(catalog::Request::RegisterKeepingNode(registration));
-        self.admit(caller, call, Arrival { is_report: true, ..Arrival::default() });
+        (call, Arrival { is_report: true, ..Arrival::default() })
     }
+}
 
+impl Agent {
     /// Returns whether a call is a report from the agent whose ID it names. A server that relays a report has made the
     /// same check.
     pub(super) fn is_genuine_report(&self, caller: Caller, call: &Call) -> bool {
