@@ -196,7 +196,7 @@ pub enum ServerEvent {
         name: String,
     },
     /// A new protocol version has become active.
-    #[error("protocol version {version} is now active: earlier releases can no longer read this server's data")]
+    #[error("protocol version {version} is now active: releases without this version cannot read this server's data")]
     InForce {
         /// The version.
         version: Protocol,

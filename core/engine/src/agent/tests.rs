@@ -1,5 +1,6 @@
 //! Unit tests that drive a single agent directly, without the simulator.
 
+mod activation;
 mod check_states;
 mod clock_steps;
 mod draining;

@@ -7,6 +7,7 @@ use crate::disk::wal::{Corrupt, Extent, Problem, segment_name};
 use crate::id::Index;
 use crate::raft::Position;
 use crate::state::snapshot::Damaged;
+use crate::state::store::image;
 
 const ADVICE: &str = "If the other servers are healthy, move the whole data directory away and let this server rejoin \
     and replicate their data. If this is the cluster's only server, restore it from a backup.";
@@ -25,6 +26,9 @@ fn go_on(has_peers: bool) -> &'static str {
 fn describe_damage(file: &str, problem: &SnapshotProblem) -> String {
     if file == bootstrap::FILE {
         return format!("cannot read {file}: {problem}. Nothing was changed. Run `lictor snapshot bootstrap` again.");
+    }
+    if let SnapshotProblem::Damaged(Damaged::Image(image::Damaged::Version(_))) = problem {
+        return format!("cannot read snapshot {file}: {problem}. Nothing was changed.");
     }
     format!(
         "snapshot {file}, which the log depends on, is damaged: {problem}. Nothing was changed. {ADVICE} Check the disk."

@@ -136,13 +136,13 @@ impl Recovered {
     #[must_use]
     pub fn protocol(&self) -> Protocol {
         let in_force = self.snapshot.as_ref().map_or_else(Protocol::default, |snapshot| snapshot.store.protocol());
-        // After a crash, the log may contain an upgrade command but not the segment header that records the new version.
-        let upgraded = self.log.entries.iter().filter_map(upgrade_in).max().unwrap_or_default();
+        // The segment header can lack an activation after a crash, and in a log that release 0.6.0 wrote.
+        let by_log = self.log.protocol().max(needed(&self.log.entries));
         // A founder has a log ID before its log says that protocol 11 is active.
         let file = self.files.get(&format!("{FOLDER}{LOG_ID_FILE}")).filter(|_| !self.is_empty());
         let has_id = file.is_some_and(|bytes| state_file::open(bytes).is_ok_and(|file: LogIdFile| file.log.is_some()));
         let identified = if has_id { Protocol::V11 } else { Protocol::default() };
-        in_force.max(self.log.protocol()).max(needed(&self.log.entries)).max(upgraded).max(identified)
+        in_force.max(by_log).max(identified)
     }
 
     /// Returns whether raft has stored nothing.
@@ -180,8 +180,8 @@ impl Recovered {
         if config.server && needed > most {
             return Err(format!(
                 "max_protocol is {most}, but this server's data already needs protocol {needed}. Remove max_protocol \
-                 from the configuration. If you want to downgrade instead, start the earlier release with empty data \
-                 directories and restore a snapshot from before the upgrade"
+                 from the configuration. A downgrade needs a snapshot from before the upgrade: see \"Rolling back\" in \
+                 docs/guide/upgrading.md"
             ));
         }
         let Some(forced) = self.forced.as_ref().filter(|forced| !forced.servers.contains_key(&config.id)) else {
@@ -229,25 +229,24 @@ impl Recovered {
     }
 }
 
-/// Returns the newest protocol version that the commands in `entries` require.
+/// Returns the newest protocol version that the commands in `entries` require or activate.
 pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protocol {
     let version = |entry: &Entry| match &entry.payload {
-        Payload::Command(bytes) => Command::version_of(bytes),
+        Payload::Command(bytes) => needed_by_command(bytes),
         Payload::Noop | Payload::Configuration(_) => Protocol::default(),
     };
     entries.into_iter().map(version).max().unwrap_or_default()
 }
 
-/// If `entry` upgrades the cluster to protocol 8 or 9, returns that protocol version.
-///
-/// For later upgrades, `needed` reads the target version from the entry's encoding version. That does not work for
-/// these two upgrades, because both are encoded in version 8, so this function decodes the command.
-fn upgrade_in(entry: &Entry) -> Option<Protocol> {
-    let Payload::Command(bytes) = &entry.payload else { return None };
-    match (Command::version_of(bytes) == Protocol::V8).then(|| Command::decode(bytes, Protocol::NEWEST))? {
-        Ok(Command::Upgrade { to }) => Some(to.min(Protocol::NEWEST)),
-        _ => None,
+fn needed_by_command(bytes: &[u8]) -> Protocol {
+    let version = Command::version_of(bytes);
+    // An activation is encoded in the version that it activates, except that version 9's is encoded in version 8.
+    if version == Protocol::V8
+        && let Ok(Command::Upgrade { to }) = Command::decode(bytes, Protocol::NEWEST)
+    {
+        return to.clamp(version, Protocol::NEWEST);
     }
+    version
 }
 
 fn latest_members<'a>(log: &'a wal::Recovered, snapshot: Option<&'a Snapshot>) -> Option<&'a Configuration> {

@@ -150,16 +150,17 @@ impl Model {
             return Ok(());
         };
         let before = Arc::clone(self.latest());
-        let command = Command::decode(bytes, Protocol::NEWEST);
+        // This version marks the log, so it must be enough to read the entry.
+        let needed = Command::version_of(bytes);
+        let command = Command::decode(bytes, needed.min(Protocol::NEWEST));
         let command = command.map_err(|why| {
             violation!(
                 "log/decodable-entry",
                 [Entry(entry.index)],
-                "cannot decode committed entry {}: {why}",
+                "cannot decode committed entry {} in its protocol version {needed}: {why}",
                 entry.index
             )
         })?;
-        let needed = Command::version_of(bytes);
         require!(
             needed <= before.protocol || matches!(command, Command::Upgrade { .. }),
             "log/protocol-in-force",

@@ -162,7 +162,7 @@ impl Driver {
         self.completions.push_back(Input::JobDone { id: job.id, outcome });
     }
 
-    fn change_file(&mut self, op: &FileOp) {
+    pub(in crate::agent) fn change_file(&mut self, op: &FileOp) {
         match op {
             FileOp::Write { file, offset, bytes } => {
                 let content = self.files.entry(file.clone()).or_default();

@@ -6,7 +6,7 @@ use crate::raft::Position;
 
 /// The error for a corrupt log. Recovery has not modified any files.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the raft log is damaged: {file}, byte {offset}: {problem}. Nothing was changed. {}", problem.advice())]
+#[error("{}: {file}, byte {offset}: {problem}. Nothing was changed. {}", problem.summary(), problem.advice())]
 pub struct Corrupt {
     /// The file, relative to the data directory.
     pub file: FileName,
@@ -113,6 +113,13 @@ pub enum Problem {
 }
 
 impl Problem {
+    const fn summary(&self) -> &'static str {
+        match self {
+            Self::Version(_) => "another release wrote the raft log",
+            _ => "the raft log is damaged",
+        }
+    }
+
     fn advice(&self) -> &'static str {
         match self {
             Self::Version(_) => "Start the version of Lictor that wrote the log, or a newer version.",

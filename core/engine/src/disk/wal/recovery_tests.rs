@@ -185,6 +185,7 @@ fn foreign_and_newer_files_are_rejected() {
     SegmentHeader { version: 99, number: 1, first_seq: WriteSeq(1) }
         .encode(&mut newer.get_mut(&segment_name(1)).unwrap()[..HEADER_BYTES]);
     assert_eq!(problem(&newer).problem, Problem::Version(99));
+    assert!(!problem(&newer).to_string().contains("damaged"), "a newer release's log is intact");
     assert_eq!(Recovery::new().segment("raft/notes", b"").unwrap_err().problem, Problem::Name);
 }
 

@@ -112,7 +112,7 @@ impl Command {
         layout::decode(bytes, knows)
     }
 
-    /// Returns the protocol version that an encoded command requires.
+    /// Returns the protocol version that an encoded command requires, including any prefixes of its log entry.
     #[must_use]
     pub fn version_of(bytes: &[u8]) -> Protocol {
         layout::version_of(bytes)

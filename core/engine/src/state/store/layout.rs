@@ -111,31 +111,63 @@ pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
     }
 }
 
-/// Decodes a command. `knows` is the newest protocol version that is accepted.
+/// Splits a log entry into the newest protocol version that its prefixes need, and its encoded command.
+///
+/// Every prefix belongs here, in the order in which the prefixes appear. Otherwise it would hide the version of the
+/// command behind it.
+fn split_prefixes(entry: &[u8]) -> (Protocol, &[u8]) {
+    type Removal = fn(&[u8]) -> Option<&[u8]>;
+    let removals: [Removal; 4] = [
+        |bytes| bytes.strip_prefix(&BEGINS_EPOCH)?.get(size_of::<u64>()..),
+        |bytes| bytes.strip_prefix(&ENDS_GRACE),
+        |bytes| bytes.strip_prefix(&KEEPS_GRACE),
+        |bytes| Some(Annotation::split(bytes)?.1),
+    ];
+    let mut needed = Protocol::default();
+    let mut rest = entry;
+    if rest.first() != Some(&LATER) {
+        return (needed, rest);
+    }
+    for remove in removals {
+        if let Some(remainder) = remove(rest) {
+            needed = needed.max(tagged_version(rest));
+            rest = remainder;
+        }
+    }
+    (needed, rest)
+}
+
+/// Returns the protocol version in the tag of a prefix or of an encoded command.
+fn tagged_version(bytes: &[u8]) -> Protocol {
+    match *bytes {
+        [LATER, version, ..] => Protocol(version.into()),
+        _ => Protocol::default(),
+    }
+}
+
+/// Decodes the command of a log entry. `knows` is the newest protocol version that is accepted.
 ///
 /// # Errors
-/// Fails if the bytes are not a valid command, or if the command has a newer version.
-pub(crate) fn decode(bytes: &[u8], knows: Protocol) -> Result<Command, Invalid> {
-    let bytes = if knows >= Protocol::V12 { split_epoch(bytes).1 } else { bytes };
-    let bytes = bytes.strip_prefix(&ENDS_GRACE).filter(|_| knows >= Protocol::V12).unwrap_or(bytes);
-    let bytes = bytes.strip_prefix(&KEEPS_GRACE).filter(|_| knows >= Protocol::V13).unwrap_or(bytes);
-    let bytes = Annotation::split(bytes).filter(|_| knows >= Protocol::V11).map_or(bytes, |(_, command)| command);
-    match *bytes {
+/// Fails if the bytes are not a valid command, or if the entry has a newer version.
+pub(crate) fn decode(entry: &[u8], knows: Protocol) -> Result<Command, Invalid> {
+    let (needed_by_prefixes, command) = split_prefixes(entry);
+    if needed_by_prefixes > knows.max(Protocol::default()) {
+        return Err(Invalid);
+    }
+    match *command {
         [LATER, version, ref rest @ ..] => {
             let version = Protocol(version.into());
             let is_known = version > Protocol::default() && version <= knows;
             if is_known { layout::read(rest, version) } else { Err(Invalid) }
         }
-        _ => layout::read(bytes, Protocol::default()),
+        _ => layout::read(command, Protocol::default()),
     }
 }
 
-/// Returns the protocol version of an encoded command.
-pub(crate) fn version_of(bytes: &[u8]) -> Protocol {
-    match *bytes {
-        [LATER, version, ..] => Protocol(version.into()),
-        _ => Protocol::default(),
-    }
+/// Returns the oldest protocol version in which [`decode`] accepts a log entry.
+pub(crate) fn version_of(entry: &[u8]) -> Protocol {
+    let (needed_by_prefixes, command) = split_prefixes(entry);
+    needed_by_prefixes.max(tagged_version(command))
 }
 
 structs! {

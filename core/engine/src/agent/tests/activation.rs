@@ -1,0 +1,113 @@
+//! Tests that the activation of each protocol version marks the log, and that nothing marks it earlier.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use super::driver::{Driver, config};
+use crate::api::Response;
+use crate::config::Config;
+use crate::disk::file::FileName;
+use crate::disk::wal;
+use crate::io::Input;
+use crate::protocol::Protocol;
+use crate::recovery::{self, Files, Recovered};
+
+/// The files of a cluster's only server.
+#[derive(Clone, Default)]
+struct Disk(BTreeMap<FileName, Vec<u8>>);
+
+impl Files for Disk {
+    type Error = Infallible;
+
+    fn names(&mut self) -> Result<Vec<FileName>, Infallible> {
+        Ok(self.0.keys().cloned().collect())
+    }
+
+    fn read(&mut self, name: &str, take: &mut dyn FnMut(&[u8])) -> Result<(), Infallible> {
+        take(&self.0[name]);
+        Ok(())
+    }
+}
+
+impl Disk {
+    fn recover(&mut self) -> Recovered {
+        recovery::recover(self).unwrap()
+    }
+
+    /// Runs the server with `max_protocol` set to `protocol`, and writes a key.
+    fn run(mut self, protocol: Protocol) -> Self {
+        let recovered = self.recover();
+        recovered.check_config(&limited_to(protocol)).unwrap();
+        let repairs = recovered.repairs.clone();
+        let mut server = Driver::start(limited_to(protocol), recovered);
+        server.files = self.0;
+        repairs.iter().for_each(|op| server.change_file(op));
+        server.input(Input::Timeout);
+
+        assert_eq!(server.put("a", "1"), Some(Ok(Response::Done(true))));
+        assert_eq!(server.agent.store().protocol(), protocol);
+        Self(server.files)
+    }
+
+    /// Returns a copy whose segment header still has the protocol version of the disk `earlier`.
+    fn with_header_of(&self, earlier: &Self) -> Self {
+        const HEADER_BYTES: usize = 32;
+        let mut copy = self.clone();
+        let segment = wal::segment_name(1);
+        copy.0.get_mut(&segment).unwrap()[..HEADER_BYTES].copy_from_slice(&earlier.0[&segment][..HEADER_BYTES]);
+        copy
+    }
+
+    fn assert_refuses_protocols_below(&mut self, active: Protocol) {
+        let recovered = self.recover();
+        for protocol in protocols().filter(|protocol| *protocol < active) {
+            let refusal = recovered.check_config(&limited_to(protocol)).unwrap_err();
+            let expected =
+                format!("max_protocol is {protocol}, but this server's data already needs protocol {active}");
+            assert!(refusal.starts_with(&expected), "{refusal}");
+        }
+    }
+}
+
+fn limited_to(protocol: Protocol) -> Config {
+    Config { protocol, ..config(1) }
+}
+
+/// Returns all protocol versions, so that these tests cover a new one without a change.
+fn protocols() -> impl Iterator<Item = Protocol> {
+    (Protocol::V7.0..=Protocol::NEWEST.0).map(Protocol)
+}
+
+fn upgrades() -> impl Iterator<Item = (Protocol, Protocol)> {
+    protocols().flat_map(|to| protocols().filter(move |from| *from < to).map(move |from| (from, to)))
+}
+
+#[test]
+fn log_of_a_server_under_max_protocol_keeps_that_version() {
+    for protocol in protocols() {
+        let recovered = Disk::default().run(protocol).run(protocol).recover();
+        assert_eq!(recovered.log.protocol(), protocol);
+        assert_eq!(recovered.protocol(), protocol);
+    }
+}
+
+#[test]
+fn activation_that_begins_a_term_marks_the_log() {
+    for (from, to) in upgrades() {
+        let mut disk = Disk::default().run(from).run(to);
+        assert_eq!(disk.recover().log.protocol(), to, "after an upgrade from protocol {from}");
+        disk.assert_refuses_protocols_below(to);
+    }
+}
+
+#[test]
+fn unmarked_log_refuses_a_lower_max_protocol_and_gets_its_mark() {
+    for (from, to) in upgrades() {
+        let before = Disk::default().run(from);
+        let mut unmarked = before.clone().run(to).with_header_of(&before);
+        assert_eq!(unmarked.recover().log.protocol(), from);
+
+        unmarked.assert_refuses_protocols_below(to);
+        assert_eq!(unmarked.run(to).recover().log.protocol(), to, "after an upgrade from protocol {from}");
+    }
+}
