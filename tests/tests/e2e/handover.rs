@@ -1,19 +1,51 @@
-//! Tests the restart signal, on which an agent finishes its requests and stops without leaving. `.ci/restart` tests the
-//! sockets that systemd keeps meanwhile.
+//! Tests the restart signal, on which an agent finishes its requests and stops without leaving, and the exit statuses
+//! that a supervisor sees. `.ci/restart` tests both under systemd, which keeps the sockets meanwhile.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
+use lictor_tests::agent::{Process, Signal};
+use lictor_tests::binary::lictor;
 use lictor_tests::cluster::{client, joining, status, wait_for_members};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, Http};
+use lictor_tests::{Agent, Http, until};
+use serde_json::json;
+
+/// Returns the value of a setting in the packaged unit.
+fn unit_setting(name: &str) -> &'static str {
+    let unit = include_str!("../../../cli/packaging/lictor.service");
+    unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap()
+}
+
+/// Returns the exit status that the packaged unit accepts besides 0.
+fn accepted_status() -> Option<i32> {
+    Some(unit_setting("SuccessExitStatus").parse().unwrap())
+}
+
+/// Returns a wrapper command that sets one environment variable, given as `NAME=VALUE`.
+fn with_variable(assignment: &str) -> Command {
+    let mut command = Command::new("env");
+    command.arg(assignment);
+    command
+}
+
+/// Starts an agent with the environment of the packaged unit.
+fn supervised<S: AsRef<str>>(options: &[S]) -> Agent {
+    Agent::start_by(with_variable(unit_setting("Environment")), options)
+}
+
+/// Runs a development agent that must exit by itself, and returns its exit status and output.
+fn run_to_failure(assignment: &str, options: &[&str]) -> (Option<i32>, String) {
+    let mut command = with_variable(assignment);
+    command.arg(lictor()).args(["agent", "-dev", "-ports=auto"]).args(options);
+    let mut process = Process::run(command);
+    (process.wait().code(), process.output())
+}
 
 /// Sends the signal that the packaged unit names.
 fn announce_restart(agent: &Agent) {
-    let unit = include_str!("../../../cli/packaging/lictor.service");
-    let signal = unit.lines().find_map(|line| line.strip_prefix("RestartKillSignal=")).unwrap();
-    let kill = format!("kill -{signal} {}", agent.id());
+    let kill = format!("kill -{} {}", unit_setting("RestartKillSignal"), agent.id());
     assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
 }
 
@@ -95,4 +127,82 @@ fn sockets_go_to_systemd_only_for_a_restart() {
     Http::connect(address).expect("connections wait for the next run");
     assert_eq!(next(), "STOPPING=1\n");
     assert!(next().starts_with("FDSTORE=1\nFDNAME=lictor-sockets"));
+}
+
+#[test]
+fn stop_without_leaving_has_the_status_that_the_unit_accepts() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = supervised(&["-dev"]);
+    let start_client = |name| supervised(&joining(client(name, directory.path()), &server));
+
+    let restarting = start_client("restarting");
+    announce_restart(&restarting);
+    assert_eq!(restarting.wait().code(), accepted_status());
+    assert_eq!(start_client("leaving").end(Signal::TERM).code(), Some(0));
+    assert_eq!(server.end(Signal::TERM).code(), accepted_status());
+}
+
+#[test]
+fn stop_after_a_failed_leave_has_the_status_that_the_unit_accepts() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = |name| [client(name, directory.path()), vec!["-server".to_owned()]].concat();
+    let settings = r#"-hcl=leave_on_terminate = true autopilot { server_stabilization_time = "1h" }"#;
+    let voter = supervised(&[server("voter"), vec!["-bootstrap".to_owned(), settings.to_owned()]].concat());
+    voter.wait_for_leader();
+    let heir = Agent::start(&joining(server("heir"), &voter));
+    until("the second server is a non-voter", || {
+        voter.get("/v1/operator/raft/configuration").json()["Servers"].get(1).map(drop)
+    });
+
+    // The last voter does not leave while its only successor cannot take over.
+    heir.signal(Signal::STOP);
+    voter.signal(Signal::TERM);
+    until("the leave fails", || voter.output().contains("Error on leave").then_some(()));
+    assert_eq!(voter.wait().code(), accepted_status());
+}
+
+#[test]
+fn failures_keep_status_1_under_the_unit() {
+    let failures = [
+        (&["-log-level=loud"][..], "Invalid log level"),
+        (&["-retry-max=1", "-retry-join=exec=false"], "agent running"),
+        (&["-retry-max-wan=1", "-retry-join-wan=exec=false"], "agent running"),
+    ];
+    for (options, text) in failures {
+        let (status, output) = run_to_failure(unit_setting("Environment"), options);
+        assert_eq!(status, Some(1), "{output}");
+        assert!(output.contains(text), "{output}");
+    }
+}
+
+#[test]
+fn invalid_stop_status_is_refused_and_an_empty_one_is_the_default() {
+    for value in ["0", "256", "-1", "stopped"] {
+        let (status, output) = run_to_failure(&format!("LICTOR_STOP_EXIT_STATUS={value}"), &[]);
+        assert_eq!(status, Some(1), "{output}");
+        assert!(output.contains(&format!("LICTOR_STOP_EXIT_STATUS is \"{value}\": use a number from 1")), "{output}");
+    }
+    let agent = Agent::start_by(with_variable("LICTOR_STOP_EXIT_STATUS="), &["-dev"]);
+    assert_eq!(agent.end(Signal::TERM).code(), Some(1));
+}
+
+#[test]
+fn commands_do_not_inherit_the_stop_status() {
+    let directory = tempfile::tempdir().unwrap();
+    let report = |who| json!(["sh", "-c", format!("echo {who} sees ${{LICTOR_STOP_EXIT_STATUS-nothing}}")]);
+    let config = json!({
+        "enable_local_script_checks": true,
+        "check": { "id": "script", "name": "script", "args": report("check"), "interval": "1s" },
+        "watches": [{ "type": "nodes", "args": report("handler") }],
+    });
+    let path = directory.path().join("agent.json");
+    std::fs::write(&path, config.to_string()).unwrap();
+    let agent = supervised(&["-dev", &format!("-config-file={}", path.display())]);
+
+    let check = until("the check runs", || {
+        Some(agent.get("/v1/agent/checks").text().to_string()).filter(|checks| checks.contains("check sees"))
+    });
+    assert!(check.contains("check sees nothing"), "{check}");
+    let log = until("the handler runs", || Some(agent.output()).filter(|log| log.contains("output: handler sees")));
+    assert!(log.contains("handler sees nothing"), "{log}");
 }

@@ -9,6 +9,7 @@ mod init;
 mod ready;
 mod signals;
 mod statistics;
+mod stop_status;
 
 use std::convert::Infallible;
 use std::process::ExitCode;
@@ -64,8 +65,10 @@ const JOIN_GRACE: Duration = Duration::from_secs(10);
 enum ExitReason {
     /// The agent left the cluster gracefully.
     Left,
-    /// The agent shut down without leaving. The other members will detect a failure.
+    /// A signal stopped the agent without leaving. The other members will detect a failure.
     Stopped,
+    /// A signal stopped the agent, and its attempt to leave failed for the given reason.
+    StoppedAfterFailedLeave(String),
     /// The agent shut down without leaving, and its supervisor will start it again.
     Restarting,
     /// The agent hit a fatal error.
@@ -84,6 +87,7 @@ struct Startup {
 }
 
 /// Runs an agent until it is stopped. As in Consul, the exit status is 0 only if the agent has left the cluster.
+/// Otherwise it is 1, unless a signal has stopped the agent and `LICTOR_STOP_EXIT_STATUS` selects another status.
 ///
 /// `ignored` is the result of [`ignored_options`]. `release_memory` is called every second, and should make the
 /// program's allocator return unused memory to the system. The calling program must also be able to run as a [`Guard`]
@@ -96,12 +100,16 @@ pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCo
             ExitCode::FAILURE
         });
     }
-    let reason = try_run(args, ignored, release_memory);
+    let ended = try_run(args, ignored, release_memory);
     console::flush();
-    match reason {
-        Ok(ExitReason::Left) => ExitCode::SUCCESS,
-        Ok(ExitReason::Stopped | ExitReason::Restarting) => ExitCode::FAILURE,
-        Ok(ExitReason::Failed(why)) | Err(why) => {
+    match ended {
+        Ok((ExitReason::Left, _)) => ExitCode::SUCCESS,
+        Ok((ExitReason::Stopped | ExitReason::Restarting, stop_status)) => stop_status,
+        Ok((ExitReason::StoppedAfterFailedLeave(why), stop_status)) => {
+            console::print_error(&format!("==> {why}"));
+            stop_status
+        }
+        Ok((ExitReason::Failed(why), _)) | Err(why) => {
             console::print_error(&format!("==> {why}"));
             ExitCode::FAILURE
         }
@@ -114,8 +122,10 @@ pub fn release_kept_sockets() {
     drop(Inherited::from_environment());
 }
 
-fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitReason, String> {
+/// Runs an agent. Returns the reason for its exit, and the exit status that applies if a signal has stopped it.
+fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<(ExitReason, ExitCode), String> {
     let inherited = Inherited::from_environment();
+    let stop_status = stop_status::take_from_environment();
     let (has_auto_ports, ready_file) = (args.ports.is_some(), args.ready_file.clone());
     let (deprecation, mut inputs) = (args.deprecation(), args.into_inputs());
     let mut plan = inputs.plan().inspect_err(|_| {
@@ -130,6 +140,8 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
     if plan.given.0.log_json()? {
         json_line::enable();
     }
+    // The error is reported only now, so that it has the configured log format.
+    let stop_status = stop_status.map_err(|why| format!("Error starting agent: {why}"))?;
     if let Some(file) = &plan.log_file {
         file.open().and_then(console::copy_to).map_err(|why| format!("Error starting agent: {why}"))?;
     }
@@ -178,7 +190,7 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
     }
     // If startup failed, the buffered log lines may explain why.
     log.release();
-    ended
+    Ok((ended?, stop_status))
 }
 
 /// Starts an agent and runs it until it exits. This task handles SIGINT and SIGTERM, so it must not block. Blocking
@@ -392,8 +404,10 @@ impl Daemon {
         tokio::select! {
             left = timeout(LEAVE_TIMEOUT, handle.call(Call::new(Request::Leave))) => match left {
                 Ok(Ok(_)) => ExitReason::Left,
-                Ok(Err(error)) => ExitReason::Failed(format!("Error on leave: {error}")),
-                Err(_) => ExitReason::Failed(format!("Error on leave: timed out after {LEAVE_TIMEOUT:?}")),
+                Ok(Err(error)) => ExitReason::StoppedAfterFailedLeave(format!("Error on leave: {error}")),
+                Err(_) => {
+                    ExitReason::StoppedAfterFailedLeave(format!("Error on leave: timed out after {LEAVE_TIMEOUT:?}"))
+                }
             },
             _ = ending.next_ending() => {
                 self.stop_signals += 1;
@@ -420,12 +434,12 @@ async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
     }
 }
 
-/// Converts the agent's final notice to an exit reason.
+/// Converts the agent's final notice to an exit reason. An agent that stops by itself without leaving has failed.
 fn exit_reason(why: &Notice) -> ExitReason {
     match why {
         Notice::Left => ExitReason::Left,
-        Notice::Pool(event) => ExitReason::Failed(one_line(&event.to_string()).into_owned()),
-        _ => ExitReason::Stopped,
+        Notice::Pool(event) | Notice::Wan(event) => ExitReason::Failed(one_line(&event.to_string()).into_owned()),
+        _ => ExitReason::Failed("the agent has stopped after a fatal error: see its log".to_owned()),
     }
 }
 
