@@ -1,8 +1,34 @@
-# Prometheus alerting rules. They expect a job named "lictor" that scrapes all servers, and the client agents that
-# use TLS or an audit log.
+# Prometheus rules for Lictor. They expect a job named "lictor" that scrapes all servers and client agents of one or more
+# datacenters. A target's `datacenter` label, if present, overrides the name that the agent reports.
+# The rules depend on the recorded series above them, so keep them in one group and in this order.
 groups:
   - name: lictor
     rules:
+      # 1 if a scraped server knows a leader, otherwise 0. Unlike the agent's metric, this series names the datacenter.
+      # `unless` drops the samples from before a restart of Prometheus, which otherwise count for five more minutes.
+      - record: lictor:server_has_leader
+        expr: |
+          max by (job, instance, datacenter) (
+            (lictor_raft_has_leader{datacenter=""} unless up == 0) + ignoring (datacenter) group_right 0 * consul_members_servers
+            or ignoring (datacenter) (lictor_raft_has_leader unless up == 0)
+          )
+      # 1 if any server of the datacenter knows a leader, -1 for a retired datacenter, otherwise 0.
+      # Dead servers export nothing, and service discovery may drop their targets, so this series renews itself until
+      # the datacenter is retired. The range only limits how long Prometheus itself may be down.
+      - record: lictor:datacenter_has_leader
+        expr: |
+          max by (job, datacenter) (lictor:server_has_leader{datacenter!=""})
+          or -1 * group by (job, datacenter) (lictor:retired_datacenter)
+          or 0 * group by (job, datacenter) (last_over_time(lictor:datacenter_has_leader[7d]) >= 0)
+          or 0 * group by (job, datacenter) (
+            up{job="lictor", datacenter!=""} or on (job, instance) consul_members_servers{job="lictor"}
+          )
+      # A full disk or an expired certificate can stop the scrapes, so these two series keep their last value meanwhile.
+      - record: lictor:disk_free_ratio
+        expr: lictor_disk_free_bytes / lictor_disk_size_bytes or (lictor:disk_free_ratio and on (job, instance) up == 0)
+      - record: lictor:tls_expiry_seconds
+        expr: lictor_tls_expiry_seconds or (lictor:tls_expiry_seconds and on (job, instance) up == 0)
+
       - alert: LictorAgentDown
         expr: up{job="lictor"} == 0
         for: 2m
@@ -10,26 +36,48 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding or is rejecting the ACL token"
       - alert: LictorNoLeader
-        expr: lictor_raft_has_leader == 0
+        # The second and third terms apply while no datacenter's name is known, as when Prometheus first starts during
+        # an outage. Such an alert has no `datacenter` label, and lasts until a server of the job knows a leader.
+        expr: |
+          lictor:datacenter_has_leader == 0
+          or (
+            group by (job) (up{job="lictor"} or lictor:server_has_leader)
+            unless on (job) lictor:server_has_leader == 1
+            unless on (job) (
+              lictor:datacenter_has_leader
+              unless on (job) ALERTS{alertname="LictorNoLeader", alertstate="firing", datacenter=""}
+            )
+          )
+          or (absent(up{job="lictor"}) unless on () (lictor:server_has_leader or lictor:datacenter_has_leader))
         for: 1m
         labels: { severity: critical }
         annotations:
+          summary: "No server of {{ or $labels.datacenter $labels.job }} reports a leader. The servers have lost their quorum, are down, or cannot be scraped."
+      - alert: LictorServerHasNoLeader
+        expr: lictor_raft_has_leader == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
           summary: "{{ $labels.instance }} has no leader, so writes sent to it fail"
       - alert: LictorServerUnhealthy
-        # Aggregate by job: only the leader exports this metric, and the leader may change while the alert is pending.
-        expr: min by (job) (consul_autopilot_healthy) == 0
+        # Aggregate: only the leader exports this metric, and the leader may change while the alert is pending.
+        expr: group by (job, datacenter) (lictor:server_has_leader and on (job, instance) consul_autopilot_healthy == 0)
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A server is unhealthy. Run lictor status for details."
+          summary: "A server of {{ or $labels.datacenter $labels.job }} is unhealthy. Run lictor status for details."
       - alert: LictorSlowCommits
-        expr: histogram_quantile(0.99, sum by (job, le) (rate(lictor_raft_commit_duration_seconds_bucket[5m]))) > 0.25
+        expr: |
+          max by (job, datacenter) (
+            0 * lictor:server_has_leader + on (job, instance) group_left
+            max by (job, instance) (histogram_quantile(0.99, rate(lictor_raft_commit_duration_seconds_bucket[5m])) > 0.25)
+          )
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "p99 commit latency is {{ $value | humanizeDuration }}. Check for a slow disk or network."
+          summary: "p99 commit latency in {{ or $labels.datacenter $labels.job }} is {{ $value | humanizeDuration }}. Check for a slow disk or network."
       - alert: LictorDiskAlmostFull
-        expr: lictor_disk_free_bytes / lictor_disk_size_bytes < 0.1
+        expr: lictor:disk_free_ratio < 0.1
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -52,7 +100,7 @@ groups:
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
       - alert: LictorCertificateExpiring
-        expr: lictor_tls_expiry_seconds < 7 * 86400
+        expr: lictor:tls_expiry_seconds < 7 * 86400
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -76,11 +124,13 @@ groups:
         annotations:
           summary: "Scheduled snapshots are failing or stalled on {{ $labels.instance }}"
       - alert: LictorBackupOverdue
-        expr: min by (job) (lictor_backup_overdue) == 1
+        expr: |
+          group by (job, datacenter) (lictor:server_has_leader and on (job, instance) lictor_backup_overdue == 1)
+          unless on (job, datacenter) (lictor:server_has_leader and on (job, instance) lictor_backup_overdue == 0)
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The newest scheduled snapshot is older than two intervals"
+          summary: "The newest scheduled snapshot of {{ or $labels.datacenter $labels.job }} is older than two intervals"
       - alert: LictorAuditFailing
         expr: lictor_audit_failing == 1
         for: 1m
