@@ -31,6 +31,8 @@ mod discovery;
 mod disk_full;
 mod dns;
 mod durability;
+#[cfg(target_os = "linux")]
+mod emergencies;
 mod entrypoint;
 mod exec;
 mod expiry;

@@ -66,11 +66,11 @@ impl Drop for Shell {
     }
 }
 
-/// An `sh` block of a page.
+/// An `sh` block of a page, or one command of a `console` block.
 pub(super) struct Example<'p> {
     pub(super) commands: &'p str,
-    /// The block in another language that follows, or an empty string.
-    output: &'p str,
+    /// The output that the page shows, or an empty string. An ellipsis stands for any text.
+    pub(super) output: &'p str,
 }
 
 /// Returns the examples of a page in their order.
@@ -83,6 +83,46 @@ pub(super) fn examples(page: &str) -> Vec<Example<'_>> {
         }
     }
     examples
+}
+
+/// The commands of a `console` block that follow one `# On …` comment.
+pub(super) struct Step {
+    /// The comment's text after `On`, which says where the commands run.
+    pub(super) machines: String,
+    /// Each command with its output.
+    pub(super) commands: Vec<(String, String)>,
+}
+
+/// Returns the steps of each `console` block between the line `heading` and the next heading.
+pub(super) fn procedure(page: &str, heading: &str) -> Vec<Vec<Step>> {
+    let mut lines = page.lines().skip_while(|line| *line != heading).skip(1).map(str::trim);
+    let mut blocks = Vec::new();
+    while let Some(line) = lines.next().filter(|line| !line.starts_with("##")) {
+        if line == "```console" {
+            blocks.push(steps(lines.by_ref().take_while(|line| *line != "```")));
+        }
+    }
+    blocks
+}
+
+fn steps<'p>(block: impl Iterator<Item = &'p str>) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    for line in block {
+        if let Some(machines) = line.strip_prefix("# On ") {
+            steps.push(Step { machines: machines.to_owned(), commands: Vec::new() });
+            continue;
+        }
+        let commands = &mut steps.last_mut().expect("a block begins with `# On`").commands;
+        if let Some(command) = line.strip_prefix("$ ") {
+            commands.push((command.to_owned(), String::new()));
+            continue;
+        }
+        let (command, output) = commands.last_mut().expect("output follows a command");
+        let continued = if command.ends_with('\\') { command } else { output };
+        continued.push('\n');
+        continued.push_str(line);
+    }
+    steps
 }
 
 /// A shell that compares the standard output and standard error of each example with the page.
@@ -117,13 +157,20 @@ impl Runner {
 
     /// Repeats an example until it prints the documented output.
     pub(super) fn poll(&mut self, example: &Example<'_>) {
-        until(&format!("{}\nprints\n{}", example.commands, example.output), || {
+        until_within(3 * TIMEOUT, &format!("{}\nprints\n{}", example.commands, example.output), || {
             let printed = self.output(example.commands);
             self.matches(example, &printed).then_some(())
         });
     }
 
     fn matches(&self, example: &Example<'_>, printed: &str) -> bool {
-        (self.normalize)(printed) == (self.normalize)(example.output)
+        is_abridged(&(self.normalize)(printed), &(self.normalize)(example.output))
     }
+}
+
+/// Returns whether `shown` equals `text`, if each ellipsis in `shown` stands for any text.
+fn is_abridged(text: &str, shown: &str) -> bool {
+    let Some((start, more)) = shown.split_once('…') else { return text == shown };
+    let Some(rest) = text.strip_prefix(start) else { return false };
+    (0..=rest.len()).filter_map(|skipped| rest.get(skipped..)).any(|end| is_abridged(end, more))
 }
