@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import TypeVar
 
 import isolation
+import non_ascii
 import tables
 from binaries import Binary, identify, last_releases, unpack
 from command_probes import command_probes
@@ -64,6 +65,8 @@ def compare(releases: list[Binary], new: Binary, folder: Path) -> tuple[list[Fin
         ]
         for binary in (new, *releases)
     }
+    for binary in (new, *releases):
+        recordings[binary, None].append(submit(partial(non_ascii.record, binary)))
     lookups = [question for question in questions if question.kind in ("SRV", "PTR") and question.transport == "udp"]
     for protocol in {release.protocol for release in releases if release.protocol < new.protocol}:
         recordings[new, protocol] = [submit(partial(record, new, protocol, essential(probes), lookups))]

@@ -56,8 +56,7 @@ class Cluster:
         for node in (SERVER, REMOTE, CLIENT):
             self.start_agent(node)
         self.wait_for_client()
-        protocol = str(self.max_protocol or self.binary.protocol)
-        wait_for(f"protocol {protocol}", lambda: self.protocol_in_force() == protocol)
+        self.wait_for_protocol()
         wait_for("the remote server to join", self.remote_status)
         self.stop_agent(REMOTE)
         wait_for("the remote server to fail", lambda: self.remote_status() == 4)
@@ -66,9 +65,9 @@ class Cluster:
         for node in list(self.processes):
             self.stop_agent(node)
 
-    def start_agent(self, node: str) -> None:
+    def start_agent(self, node: str, settings: Json = None) -> None:
         address = ADDRESSES[node]
-        config = {**COMMON, **OWN[node], "node_name": node, "data_dir": node}
+        config = {**COMMON, **OWN[node], **(settings or {}), "node_name": node, "data_dir": node}
         config |= {
             "bind_addr": address,
             "client_addr": address,
@@ -102,6 +101,10 @@ class Cluster:
             return {check["Node"] for check in checks if check["CheckID"] == "serfHealth"} == {CLIENT, SERVER}
 
         wait_for("the agents to register", lambda: self.find("acl/token/self") and is_registered())
+
+    def wait_for_protocol(self) -> None:
+        protocol = str(self.max_protocol or self.binary.protocol)
+        wait_for(f"protocol {protocol}", lambda: self.protocol_in_force() == protocol)
 
     def forget_remote(self) -> None:
         """Removes the failed datacenter, which would make every keyring request fail."""

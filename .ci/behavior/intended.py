@@ -87,4 +87,23 @@ INTENDED = [
         "wan=false selected the WAN pool.",
         token="management",
     ),
+    Intended(
+        "0.6.0",
+        r"lictor (kv (put|get|export)|catalog services|watch) .*Zürich.*",
+        "exit 1 becomes exit 0",
+        "Commands refused a token outside ASCII, which 0.5.0 sends.",
+        token="non-ascii",
+    ),
+    Intended(
+        "0.6.0",
+        "HTTP check (header|host|redirect)",
+        "critical becomes passing",
+        "A header value outside ASCII failed the check of a healthy service. 0.5.0 and Consul send the value.",
+    ),
+    Intended(
+        "0.6.0",
+        "HTTP handler of a watch",
+        "refused becomes delivered",
+        "A header value outside ASCII kept the handler from being called. 0.5.0 sends the value.",
+    ),
 ]

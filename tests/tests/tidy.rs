@@ -460,6 +460,57 @@ fn source_files_stay_within_the_line_limit() {
     }
 }
 
+/// Since `http` 1.6, the conversions from a string to a `HeaderValue` refuse text outside ASCII, which users may send.
+/// The conversions from bytes accept it, and still refuse CR, LF and NUL.
+#[test]
+fn header_values_are_built_from_bytes() {
+    let folders = ["runtime", "http", "cli", "sim/src/guest", "sim/src/programs"];
+    let mut found = Vec::new();
+    for file in folders.into_iter().flat_map(|folder| rust_files(&root().join(folder))) {
+        let text = fs::read_to_string(&file).expect("a source file");
+        let is_test = file.strip_prefix(root()).expect("a file of the workspace").to_string_lossy().contains("tests");
+        if !is_test && (text.contains("HeaderValue") || text.contains(".header(")) {
+            found.extend(string_headers(&text).into_iter().map(|line| format!("{}:{line}", file.display())));
+        }
+    }
+    assert!(found.is_empty(), "use `HeaderValue::from_bytes` or pass `.as_bytes()`: {found:#?}");
+
+    let sample =
+        "HeaderValue::from_str(a);\nb.header(f(a, b), c);\nb.header(a, c.as_bytes()).header(a, \"c\").header(a);";
+    assert_eq!(string_headers(sample), [1, 2]);
+}
+
+/// Returns the lines that convert a string other than a literal to a header value.
+fn string_headers(source: &str) -> Vec<usize> {
+    let tokens = tokens::tokenize(source);
+    let texts: Vec<&str> = tokens.iter().map(|token| token.text).collect();
+    let converts = |at: &usize| match &texts[*at..] {
+        ["HeaderValue", "::", "from_str" | "try_from", ..] | ["parse", "::", "<", "HeaderValue", ..] => true,
+        [".", "header", "(", rest @ ..] => match second_argument(rest) {
+            [] | [.., "as_bytes", "(", ")"] => false,
+            [single] => !single.starts_with('"'),
+            _ => true,
+        },
+        _ => false,
+    };
+    (0..texts.len()).filter(converts).map(|at| tokens[at].line).collect()
+}
+
+/// Returns the tokens of a call's second argument, given the tokens after the opening parenthesis.
+fn second_argument<'t>(tokens: &'t [&'t str]) -> &'t [&'t str] {
+    let (mut depth, mut start) = (0, None);
+    for (at, token) in tokens.iter().enumerate() {
+        match (*token, depth, start) {
+            ("(" | "[" | "{", ..) => depth += 1,
+            (",", 0, None) => start = Some(at + 1),
+            ("," | ")", 0, _) => return &tokens[start.unwrap_or(at)..at],
+            (")" | "]" | "}", ..) => depth -= 1,
+            _ => {}
+        }
+    }
+    &[]
+}
+
 /// `Agent::new` pins an agent to protocol 10, so a test that calls it misses what production does.
 #[test]
 fn only_compatibility_tests_use_the_released_constructor() {

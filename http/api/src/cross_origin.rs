@@ -133,8 +133,9 @@ mod tests {
     }
 
     fn sent_to(listener: Listener, headers: &[(&str, &str)]) -> Sender {
-        let headers =
-            headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_bytes(value.as_bytes()).unwrap()));
         sender(&headers.collect::<HeaderMap>(), &["agent.example".to_owned()], listener, false)
     }
 

@@ -73,7 +73,7 @@ impl Refusal {
     /// Converts the refusal into an HTTP response.
     pub fn into_response<B: From<Bytes>>(self) -> http::Response<B> {
         let mut response = plain(self.status, abridged(self.text));
-        if let Some(allowed) = self.allowed.and_then(|allowed| HeaderValue::try_from(allowed).ok()) {
+        if let Some(allowed) = self.allowed.and_then(|allowed| HeaderValue::from_bytes(allowed.as_bytes()).ok()) {
             response.headers_mut().insert(ALLOW, allowed);
         }
         response
@@ -238,7 +238,7 @@ pub fn add_extensions(headers: &mut http::HeaderMap, extensions: &lictor_core::a
 
 /// Adds a [`WARNING`] header to a response. `text` must be printable ASCII.
 pub(crate) fn warn(mut response: HttpResponse, text: &str) -> HttpResponse {
-    response.headers_mut().extend(HeaderValue::try_from(text).ok().map(|text| (WARNING, text)));
+    response.headers_mut().extend(HeaderValue::from_bytes(text.as_bytes()).ok().map(|text| (WARNING, text)));
     response
 }
 
@@ -371,7 +371,7 @@ pub(crate) fn moved(method: &Method, to: &[u8], query: &str) -> HttpResponse {
         headers.insert(CONTENT_TYPE, HTML);
     }
     // The conversion cannot fail: an encoded path and a query from a request line contain only bytes that are valid in a header.
-    if let Ok(location) = HeaderValue::try_from(location) {
+    if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
         headers.insert(LOCATION, location);
     }
     response

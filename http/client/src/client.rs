@@ -344,7 +344,7 @@ impl Request {
         {
             let Some(value) = value else { continue };
             // The `Authorization` value is base64-encoded, so only the token can be invalid.
-            let mut value = HeaderValue::from_str(value).map_err(|_| {
+            let mut value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| {
                 Error::Invalid("the token contains characters that are not allowed in an HTTP header".to_owned())
             })?;
             value.set_sensitive(true);

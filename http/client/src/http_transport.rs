@@ -171,7 +171,7 @@ impl HttpTransport {
                 uri.map_err(|error| TransportError::rejected(self.error("invalid path for", error)))?;
         }
 
-        let host = HeaderValue::from_str(&self.host);
+        let host = HeaderValue::from_bytes(self.host.as_bytes());
         let host = host.map_err(|error| TransportError::rejected(self.error("invalid address", error)))?;
         request.headers_mut().insert(HOST, host);
         if self.pool.limit == 0 {

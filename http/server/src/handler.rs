@@ -99,7 +99,8 @@ impl Handler {
         let limits = request_body::Limits { bytes: BODY_BYTES, stall: options.body_stall };
         let budgets = Budgets::within(options.acl_datacenter.is_some().then(|| call.clone()), hooks.memory_limit);
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
-            let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_str(value).ok());
+            let header =
+                HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
             if header.is_none() {
                 warn!("http: omitting the response header {name:?}, because its name or value is invalid");
             }

@@ -139,7 +139,7 @@ impl Client {
         *request.headers_mut() = step.headers.clone();
         let host = match &step.host {
             Some(host) => host.clone(),
-            None => HeaderValue::from_str(&step.url.authority())
+            None => HeaderValue::from_bytes(step.url.authority().as_bytes())
                 .map_err(|_| "the URL's host is not a valid Host header value".to_owned())?,
         };
         request.headers_mut().insert(header::HOST, host);
@@ -188,7 +188,7 @@ impl Step {
         for (name, values) in &request.header {
             let field = HeaderName::from_bytes(name.as_bytes()).map_err(|_| format!("invalid header name {name:?}"))?;
             for value in values {
-                let value = HeaderValue::from_str(value)
+                let value = HeaderValue::from_bytes(value.as_bytes())
                     .map_err(|_| format!("invalid character in the value of request header {name:?}"))?;
                 if field == header::HOST {
                     host.get_or_insert(value);
@@ -223,7 +223,7 @@ impl Step {
 
 /// Returns the `Authorization` header value for the user name and password in `url`, if any.
 fn credentials(url: &GoUrl) -> Option<HeaderValue> {
-    HeaderValue::from_str(url.credentials()?).ok()
+    HeaderValue::from_bytes(url.credentials()?.as_bytes()).ok()
 }
 
 /// Capitalizes an HTTP method as Go does in its error messages, for example `Get`.

@@ -99,10 +99,11 @@ impl Draft {
 
     pub(super) fn finish(self) -> http::Request<Bytes> {
         let builder = http::Request::builder().method(self.method).uri(self.url());
-        let builder = self.headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, value));
+        let builder =
+            self.headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, value.as_bytes()));
         builder
             .body(self.body)
-            .expect("the request should be valid, because the URL is escaped and header values are ASCII")
+            .expect("the request should be valid, because the URL is escaped and no header has a line break")
     }
 }
 

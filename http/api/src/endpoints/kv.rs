@@ -215,7 +215,7 @@ pub(crate) fn with_page_headers(mut response: HttpResponse, page: &Page) -> Http
 
 /// Sets the header that holds the `?after` value for the next page.
 pub(super) fn set_next_after(response: &mut HttpResponse, key: &[u8]) {
-    let marker = HeaderValue::try_from(percent_encode(key, MARKER).to_string());
+    let marker = HeaderValue::from_bytes(percent_encode(key, MARKER).to_string().as_bytes());
     response.headers_mut().insert(NEXT_AFTER, marker.expect("percent-encoded text is a valid header value"));
 }
 

@@ -102,7 +102,7 @@ pub(super) fn unchanged() -> HttpResponse {
 pub(super) fn see_other(url: &str) -> HttpResponse {
     let mut response = response::plain(StatusCode::SEE_OTHER, "");
     // The URL of a `Place` is percent-encoded, so it is always a valid header value.
-    if let Ok(location) = HeaderValue::from_str(url) {
+    if let Ok(location) = HeaderValue::from_bytes(url.as_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     response

@@ -62,7 +62,7 @@ impl Client {
         step.body = body.into();
         step.headers.remove(header::ACCEPT);
         for (name, value) in headers {
-            let parsed = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
+            let parsed = name.parse::<HeaderName>().ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
             let (field, value) = parsed.ok_or_else(|| format!("invalid character in the request header {name}"))?;
             step.headers.insert(field, value);
             step.spellings.push((*name).to_owned());

@@ -144,6 +144,24 @@ async fn response_is_reported_unchanged() {
 }
 
 #[tokio::test]
+async fn header_value_may_be_outside_ascii_but_has_no_line_break() {
+    let server = Server::start(|_| "HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
+    let with = |name: &str, value: &str| Request {
+        header: BTreeMap::from([(name.to_owned(), vec![value.to_owned()])]),
+        ..get(server.url("/"))
+    };
+    for name in ["X-Site", "Host", "Authorization"] {
+        assert_eq!(ask(with(name, "Zürich 東京")).await, answered(204, "No Content", ""));
+        assert!(server.seen()[0].contains(&format!("\r\n{name}: Zürich 東京\r\n")), "{name}");
+
+        for value in ["ü\rb", "ü\nX-Other: b", "ü\0"] {
+            assert!(failure(ask(with(name, value)).await).contains("invalid character"), "{name}: {value:?}");
+        }
+        assert_eq!(server.seen(), [""; 0]);
+    }
+}
+
+#[tokio::test]
 async fn request_has_given_and_default_headers() {
     let server = Server::start(|_| "HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
     ask(get(server.url("/"))).await;
@@ -315,7 +333,7 @@ fn redirect_to_another_server_drops_credentials_and_host() {
         let header = header.into_iter().map(|name| (name.to_owned(), vec!["v".to_owned()])).collect();
         let first = Step::first(Request { header, ..get("https://a.example/x") }).unwrap();
         let mut answer = HeaderMap::new();
-        answer.insert(header::LOCATION, HeaderValue::from_str(to).unwrap());
+        answer.insert(header::LOCATION, HeaderValue::from_bytes(to.as_bytes()).unwrap());
         first.redirected(hyper::StatusCode::FOUND, &answer).unwrap().unwrap()
     };
     let has = |step: &Step| {

@@ -45,7 +45,7 @@ async fn contact(check: &CheckKind, addresses: &[SocketAddr]) -> Result<CheckRes
     let target = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
     let mut request = Request::builder().method(if method.is_empty() { "GET" } else { method }).uri(target);
     for (name, values) in header {
-        request = values.iter().fold(request, |request, value| request.header(name, value));
+        request = values.iter().fold(request, |request, value| request.header(name, value.as_bytes()));
     }
     let mut request = request.body(Full::new(Bytes::from(body.clone())))?;
     request.headers_mut().entry(HOST).or_insert(authority.parse()?);

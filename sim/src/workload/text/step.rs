@@ -140,7 +140,7 @@ impl Step {
 
     fn request(&self) -> http::Request<Bytes> {
         let request = http::Request::builder().method(self.method).uri(format!("/v1/{}", self.target));
-        let request = request.header("X-Consul-Token", &self.token).body(Bytes::from(self.body.clone()));
+        let request = request.header("X-Consul-Token", self.token.as_bytes()).body(Bytes::from(self.body.clone()));
         request.expect("the request should be valid, because the URL is escaped")
     }
 

@@ -65,7 +65,7 @@ fn respond<const BY_NAME: bool, const AS_TEXT: bool>(reply: &Reply, target: Targ
     if response.status().is_success() {
         *response.status_mut() = status;
     }
-    if let Ok(reason) = HeaderValue::try_from(reason) {
+    if let Ok(reason) = HeaderValue::from_bytes(reason.as_bytes()) {
         response.headers_mut().insert(response::HEALTH_REASON, reason);
     }
     Some(response)
