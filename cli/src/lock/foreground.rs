@@ -10,16 +10,26 @@ use std::process::{Command, ExitCode};
 
 use lictor_runtime::guard::this_program;
 use nix::sys::termios::tcdrain;
-use nix::unistd::{getpgrp, tcgetpgrp};
+use nix::unistd::{getpgrp, getpid, tcgetpgrp};
+use rustix::process::Signal;
 
-use crate::client::go_file_reason;
+use crate::client::{go_file_reason, not_ignored};
 
 /// The first command-line argument of the waiting process. The command follows.
 pub(crate) const COMMAND: &str = "lock-foreground";
 
-/// Returns whether standard input is the controlling terminal, and this process may read from it.
+/// Returns whether standard input is the controlling terminal, and this process runs in its foreground.
 pub(super) fn owns_stdin() -> bool {
-    tcgetpgrp(io::stdin()) == Ok(getpgrp())
+    tcgetpgrp(io::stdin()) == Ok(getpgrp()) && !is_background_command_of_script()
+}
+
+/// Returns whether a script has started this process with `&`, and may therefore still read from the terminal.
+///
+/// A shell without job control leaves such a command in the script's own process group, and marks it only by ignoring
+/// SIGINT and SIGQUIT. A script that leads its session could not ask for the terminal again, because its reads fail
+/// with EIO instead of raising SIGTTIN.
+fn is_background_command_of_script() -> bool {
+    getpgrp() != getpid() && not_ignored(&[Signal::INT, Signal::QUIT]).is_empty()
 }
 
 /// Returns a command line that runs `program` as soon as it has the terminal.

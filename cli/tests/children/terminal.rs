@@ -17,6 +17,9 @@ const CTRL_Z: &str = "\x1a";
 /// A worker that asks for a password.
 const PROMPTS: &str = "echo $$ >pid; exec </dev/tty; stty -echo; echo >asking; read a; stty echo; echo $a >answer";
 
+/// A worker that reports whether it has the terminal.
+const REPORTS_FOREGROUND: &str = "read _ _ _ _ own _ _ front _ </proc/self/stat; echo $((own == front)) >result";
+
 struct Session {
     shell: Process,
     keyboard: File,
@@ -25,6 +28,10 @@ struct Session {
 
 impl Session {
     fn start(worker: &str) -> Self {
+        Self::led_by(&["bash", "--norc", "--noediting", "-i"], worker)
+    }
+
+    fn led_by(leader: &[&str], worker: &str) -> Self {
         let fixture = Fixture::start(&json!({}), worker);
         let pair = nix::pty::openpty(None, None).unwrap();
         for end in [&pair.master, &pair.slave] {
@@ -33,7 +40,7 @@ impl Session {
 
         let device = || pair.slave.try_clone().unwrap();
         let mut command = fixture.command("setsid");
-        command.args(["--ctty", "bash", "--norc", "--noediting", "-i"]).env("LICTOR", LICTOR).env("HISTFILE", "");
+        command.arg("--ctty").args(leader).env("LICTOR", LICTOR).env("HISTFILE", "");
         let shell = Process(command.stdin(device()).stdout(device()).stderr(device()).spawn().unwrap());
 
         // A failed test shows the screen.
@@ -91,11 +98,38 @@ fn command_borrows_the_terminal_from_a_calling_script() {
 #[test]
 fn command_starts_in_the_foreground_only_with_pass_stdin() {
     for (option, expected) in [("-pass-stdin", "1"), ("", "0")] {
-        let session = Session::start("read _ _ _ _ own _ _ front _ </proc/self/stat; echo $((own == front)) >result");
+        let session = Session::start(REPORTS_FOREGROUND);
         session.press(&format!("\"$LICTOR\" lock {option} -shell=false job sh worker\n"));
         assert_eq!(session.fixture.line("result"), expected);
         session.wait_for_release();
     }
+}
+
+#[test]
+fn script_that_leads_its_session_lends_the_terminal_only_in_the_foreground() {
+    for shell in ["sh", "bash"] {
+        let script = "\"$LICTOR\" lock -pass-stdin -shell=false job sh worker; true";
+        let session = Session::led_by(&[shell, "-c", script], REPORTS_FOREGROUND);
+        assert_eq!(session.fixture.line("result"), "1", "{shell}");
+        session.wait_for_release();
+
+        // The pipes order the steps: the script reads while the command runs.
+        let script = "mkfifo started gate; \"$LICTOR\" lock -pass-stdin job sh worker </dev/tty &
+                      read _ <started; read b; echo $b >later; echo >gate; wait";
+        let session = Session::led_by(&[shell, "-c", script], "echo >started; read _ <gate");
+        session.press("kept\n");
+        assert_eq!(session.fixture.line("later"), "kept", "{shell}");
+        session.wait_for_release();
+    }
+}
+
+#[test]
+fn background_command_of_a_script_can_still_prompt() {
+    let script = "\"$LICTOR\" lock -pass-stdin job sh worker </dev/tty & wait; read b; echo $b >later";
+    let session = Session::led_by(&["sh", "-c", script], PROMPTS);
+    session.answer_prompt();
+    session.press("returned\n");
+    assert_eq!(session.fixture.line("later"), "returned");
 }
 
 #[test]
