@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::kinds::{Kind, wrong};
+use super::kinds::{Kind, wrong_scalar};
 
 /// A finite number.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -21,6 +21,6 @@ impl Kind for Decimal {
     const NAME: &'static str = "decimal number";
 
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
-        value.as_f64().map(Self).ok_or_else(|| wrong(key, "a number such as 100 or 0.5", value))
+        value.as_f64().map(Self).ok_or_else(|| wrong_scalar(key, "a number such as 100 or 0.5", value))
     }
 }

@@ -286,7 +286,7 @@ mod tests {
             let error = read(&object).unwrap_err();
             // An error never contains a secret, and an error about a list of services refers to its first element.
             let is_wrong = error.starts_with(&format!("'{key}' must be "))
-                && (error.ends_with(", not [7]") || error.ends_with("must be a string"));
+                && (error.ends_with(", not a list with number values") || error.ends_with("must be a string"));
             let mistyped = error.starts_with(&format!("1 error(s) decoding:\n\n* '{key}' expected type '"))
                 && error.ends_with("', got unconvertible type '[]interface {}'");
             let is_list =
@@ -305,7 +305,7 @@ mod tests {
         assert_eq!((parsed.remarks.len(), parsed.unknown.len()), (3, 0), "{:?}", parsed.remarks);
 
         let remarks = |soa: Value| read(&json!({ "dns_config": { "soa": soa } })).unwrap().remarks;
-        assert_eq!(remarks(json!(true)), ["'dns_config.soa' must be an object, not true; it is ignored"]);
+        assert_eq!(remarks(json!(true)), ["'dns_config.soa' must be an object, not a boolean; it is ignored"]);
         assert_eq!(remarks(json!({ "retry": 7 })), [""; 0]);
         assert!(read(&json!({ "dns_config": { "node_ttl": [1] } })).is_err());
     }

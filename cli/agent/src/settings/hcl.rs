@@ -1,6 +1,6 @@
 //! Parses HCL and JSON configuration into a JSON object. Repeated keys are merged by the same rules in both formats.
 
-use lictor_core::hcl::Tree;
+use lictor_core::hcl::{Malformed, Tree};
 use serde_json::{Map, Value};
 
 use crate::settings::MAX_LISTED_KEYS;
@@ -36,7 +36,24 @@ pub(crate) fn parse(text: &str) -> Result<Content, String> {
         return parse_json(text).map_err(|error| error.to_string());
     }
     lictor_core::hcl::check_line_ends(text).map_err(|error| error.to_string())?;
-    lictor_core::hcl::read_config(text).map(Content::of).map_err(|error| error.to_string())
+    lictor_core::hcl::read_config(text).map(Content::of).map_err(|error| without_source_text(error).to_string())
+}
+
+/// Removes the misplaced word or string that a syntax error quotes, because it may be a secret with wrong quotes. The
+/// position identifies the word.
+fn without_source_text(error: Malformed) -> Malformed {
+    let what = if error.what.ends_with(" is not a valid value: strings must be quoted") {
+        "this is not a valid value: strings must be quoted"
+    } else if error.what.ends_with(": expected a name") && !is_about_punctuation(&error.what) {
+        "unexpected value: expected a name"
+    } else {
+        return error;
+    };
+    Malformed { what: what.to_owned(), ..error }
+}
+
+fn is_about_punctuation(what: &str) -> bool {
+    what.strip_prefix("unexpected ").is_some_and(|rest| rest.starts_with(['{', '}', '[', ']', '=', ':', ',']))
 }
 
 /// Parses JSON, with the same nesting limit as HCL.
@@ -200,6 +217,19 @@ mod tests {
             let content = parse(text).unwrap();
             assert_eq!(content.value, expected, "{text}");
             assert!(content.remarks[0].starts_with(&format!("{key} is set more than once")), "{:?}", content.remarks);
+        }
+    }
+
+    #[test]
+    fn syntax_errors_give_the_position_and_quote_only_punctuation() {
+        for (text, expected) in [
+            ("encrypt = hunter2", "At 1:11: this is not a valid value: strings must be quoted"),
+            ("retry_join = [\n hunter2]", "At 2:2: this is not a valid value: strings must be quoted"),
+            ("encrypt = \"\"2hunter\"\"", "At 1:13: unexpected value: expected a name"),
+            ("encrypt 2hunter", "At 1:9: unexpected value: expected a name"),
+            ("server = true }", "At 1:15: unexpected }: expected a name"),
+        ] {
+            assert_eq!(parse(text).unwrap_err(), expected, "{text}");
         }
     }
 

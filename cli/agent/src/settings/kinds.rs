@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction};
 use lictor_core::duration;
 use serde_json::Value;
 
-use crate::support::go;
+use crate::support::{go, json_type};
 use crate::watch;
 
 /// The bounds of a duration that must be positive.
@@ -129,17 +129,24 @@ fn mistyped(key: &str, expected: &str, kind: &str, value: &Value) -> String {
         Value::Object(_) => "map[string]interface {}",
     };
     match key.contains('.') {
-        true => wrong(key, expected, value),
+        true => wrong_scalar(key, expected, value),
         false => format!("1 error(s) decoding:\n\n* '{key}' expected type '{kind}', got unconvertible type '{other}'"),
     }
 }
 
+/// Builds the error for a value of the wrong type. The error gives only the value's type, because the value may be or
+/// contain a token, a key or a password.
 pub(crate) fn wrong(key: &str, expected: &str, value: &Value) -> String {
+    format!("'{key}' must be {expected}, not {}", json_type::describe(value))
+}
+
+/// Builds the error for a number, a duration or a boolean. Such a setting is never secret, so the error quotes a single
+/// value. A list or an object may have been meant for another key, and is not quoted.
+pub(super) fn wrong_scalar(key: &str, expected: &str, value: &Value) -> String {
     // A cloud entry may contain credentials.
-    if lictor_core::discovery::is_cloud_entry(&value.to_string()) {
-        return format!("'{key}' must be {expected}");
-    }
-    format!("'{key}' must be {expected}, not {value}")
+    let may_be_secret =
+        value.is_array() || value.is_object() || value.as_str().is_some_and(lictor_core::discovery::is_cloud_entry);
+    if may_be_secret { wrong(key, expected, value) } else { format!("'{key}' must be {expected}, not {value}") }
 }
 
 impl Kind for bool {
@@ -205,7 +212,7 @@ macro_rules! numbers {
                 }
                 // Truncate decimals, like Go's decoder, which reads every JSON number as a float.
                 let whole = value.as_i64().or_else(|| value.as_f64().map(|number| number as i64));
-                whole.and_then(|whole| whole.try_into().ok()).ok_or_else(|| wrong(key, expected, value))
+                whole.and_then(|whole| whole.try_into().ok()).ok_or_else(|| wrong_scalar(key, expected, value))
             }
         }
 
@@ -229,7 +236,7 @@ impl Kind for Duration {
 
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
         let read = value.as_str().and_then(duration::parse_positive).map(Option::unwrap_or_default);
-        read.ok_or_else(|| wrong(key, "a duration such as \"10s\"", value))
+        read.ok_or_else(|| wrong_scalar(key, "a duration such as \"10s\"", value))
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod child;
 pub mod go;
+pub(crate) mod json_type;
 pub mod line;
 pub mod ready_file;
 pub mod regexp;

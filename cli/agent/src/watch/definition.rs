@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::check_filter;
 use super::subject::SubjectOptions;
+use crate::support::json_type;
 
 /// The default timeout of an HTTP handler.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +43,7 @@ pub(crate) fn parse(value: &Value) -> Result<Vec<Definition>, String> {
     let all = match value {
         Value::Null => return Ok(Vec::new()),
         Value::Array(all) => all,
-        other => return Err(format!("'watches' must be a list of objects, not {other}")),
+        other => return Err(format!("'watches' must be a list of objects, not {}", json_type::describe(other))),
     };
     let one = |(at, watch): (usize, &Value)| {
         let object = watch.as_object().ok_or_else(|| "a watch must be an object".to_owned());
@@ -159,7 +160,7 @@ impl<'v> Fields<'v> {
             Some(Value::Array(items)) if matches!(&items[..], [Value::String(_)]) => {
                 Ok(items[0].as_str().unwrap_or_default().to_owned())
             }
-            Some(other) => Err(format!("{name} must be a string, not {other}")),
+            Some(other) => Err(format!("{name} must be a string, not {}", json_type::describe(other))),
         }
     }
 
@@ -174,7 +175,7 @@ fn texts_of(name: &str, value: &Value) -> Result<Vec<String>, String> {
         Value::Array(items) => items.iter().map(|item| item.as_str().map(str::to_owned)).collect(),
         _ => None,
     };
-    texts.ok_or_else(|| format!("{name} must be a list of strings, not {value}"))
+    texts.ok_or_else(|| format!("{name} must be a list of strings, not {}", json_type::describe(value)))
 }
 
 #[cfg(test)]
