@@ -1,6 +1,9 @@
 //! Tests of the `lictor` binary that need no running agent: help, validation, certificates and command-line errors.
 
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Output};
+use std::thread;
 
 use lictor_test_signals as _;
 
@@ -107,4 +110,82 @@ fn tls_commands_accept_consul_options() {
     assert!(!tls("cert create -server -node=*").0);
     assert!(tls("cert create -server -node=n1").0);
     assert!(contains("dc1-server-consul-0.pem", "n1.server.dc1.consul"));
+}
+
+/// Starts a server that answers every request with `status` and a reason, and returns its address.
+fn failing_agent(status: u16) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            // A response must not precede the request. Reading to the end keeps the closing from causing a reset.
+            let _ = stream.read(&mut [0]);
+            let _ = write!(stream, "HTTP/1.1 {status} Failed\r\nContent-Length: 10\r\n\r\nthe reason");
+            thread::spawn(move || io::copy(&mut stream, &mut io::sink()));
+        }
+    });
+    address
+}
+
+#[test]
+fn commands_print_the_reason_for_status_500() {
+    let run = |address: SocketAddr, line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+        command.args(line.split(' ')).env("CONSUL_HTTP_ADDR", address.to_string()).output().unwrap()
+    };
+    let address = failing_agent(500);
+    let others = "acl bootstrap, acl policy list, acl token list, catalog nodes, catalog services, event -name=a, \
+                  exec true, force-leave a, info, join a, keyring -list, kv delete a, kv export, kv get -at=1 a, \
+                  kv history a, kv put a b, leave, lock a true, logout -token=a, maint, members, migrate check, monitor, \
+                  operator autopilot state, operator raft list-peers, operator storage, ready, reload, rtt a, \
+                  services register -name=a, snapshot save -, status, watch -type=nodes";
+    for line in others.split(", ") {
+        let output = run(address, line);
+        assert!(!output.status.success() && output_of(&output).contains("the reason"), "{line}: {output:?}");
+    }
+
+    for line in ["kv get a", "kv get -keys a", "kv get -recurse a"] {
+        let prefix = "Error querying Lictor agent: Unexpected response code:";
+        for (address, rest) in [(address, "500 (the reason)"), (failing_agent(403), "403")] {
+            let output = run(address, line);
+            assert_eq!((output.status.code(), output_of(&output)), (Some(1), format!("{prefix} {rest}\n")), "{line}");
+        }
+    }
+    let status = output_of(&run(address, "status"));
+    assert!(status.contains("cannot read the members: Unexpected response code: 500 (the reason)"), "{status}");
+}
+
+#[test]
+fn configuration_errors_quote_no_secret() {
+    let directory = tempfile::tempdir().unwrap();
+    let watch = |fields: &str| format!("watches = [{{ type = \"nodes\" {fields} }}]");
+    let hcl = [
+        r#"retry_join = [{ provider = "aws", secret_access_key = "hunter2" }]"#,
+        r#"retry_join_wan = [["hunter2"]]"#,
+        r#"start_join = ["exec=discover hunter2", 1]"#,
+        r#"retry_interval { token = "hunter2" }"#,
+        r#"acl { tokens = "hunter2" }"#,
+        r#"acl { tokens = [{ agent = "hunter2" }, { default = "hunter2" }] }"#,
+        r#"acl { tokens { agent = ["hunter2"] } }"#,
+        "acl { tokens { agent = hunter2 } }",
+        "encrypt = hunter2",
+        r#"encrypt = "a"1hunter2"b""#,
+        r#"http_config { response_headers { Authorization = ["hunter2"] } }"#,
+        r#"services = ["hunter2"] check = "hunter2""#,
+        r#"exec { commands = [{ name = "a", args = "login hunter2" }] }"#,
+        &watch(r#"handler = "cat" token { id = "hunter2" }"#),
+        &watch(r#"handler_type = "http" http_handler_config { path = "http://a" header { A = ["hunter2", 1] } }"#),
+    ];
+    let json = [
+        r#"{"retry_join": [{"provider": "aws", "secret_access_key": "hunter2"}]}"#,
+        r#"{"service": [{"token": "hunter2"}, {"token": "hunter2"}]}"#,
+        r#"{"watches": "hunter2"}"#,
+        r#"{"encrypt": hunter2}"#,
+    ];
+    for (name, text) in hcl.iter().map(|text| ("a.hcl", text)).chain(json.iter().map(|text| ("a.json", text))) {
+        let file = directory.path().join(name);
+        std::fs::write(&file, text).unwrap();
+        let said = output_of(&lictor(&["validate", file.to_str().unwrap()]));
+        assert!(said.contains("Error decoding") && !said.contains("hunter2"), "{text}: {said}");
+    }
 }

@@ -51,7 +51,6 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     }
     let form = PrintOptions { base64: args.base64, detailed: args.detailed, recurse: args.recurse };
     let client = Client::new(args.client).map_err(failed)?;
-    let unread = |error: client::Error| failed(error.without_text());
     let printed = if let Some(moment) = args.at {
         let keys = Selection { name: key, is_prefix: args.keys || args.recurse };
         let entries = entries_at(&client, &keys, moment.resolve(&client, &keys)?)?;
@@ -124,6 +123,15 @@ fn not_found(client: &Client, key: &str) -> CommandError {
         hint::hint(format_args!("There are keys below {folder:?}. To list them, use -recurse or -keys."));
     }
     CommandError::error(format!("No key exists at: {key}"))
+}
+
+/// Builds the error for a failed read. A server error keeps the agent's reason, as in all other commands. Other errors
+/// keep Consul's wording.
+fn unread(error: client::Error) -> CommandError {
+    match error {
+        client::Error::Status { status, .. } if status.is_server_error() => failed(error),
+        other => failed(other.without_text()),
+    }
 }
 
 fn failed(why: impl std::fmt::Display) -> CommandError {

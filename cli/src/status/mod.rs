@@ -145,8 +145,8 @@ fn remedy(status: StatusCode, text: &str) -> Option<&'static str> {
 
 impl Cluster {
     fn fetch(client: &PatientClient) -> Result<Self, Error> {
-        let mut members: Vec<Member> =
-            unless_unavailable(client.call(|api| api.agent().members(Pool::Lan).all_tags()))?.unwrap_or_default();
+        let members = client.call(|api| api.agent().members(Pool::Lan).all_tags());
+        let mut members: Vec<Member> = unless_unavailable("the members", members)?.unwrap_or_default();
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let mut seen = Observations::new(UNIX_EPOCH.elapsed().unwrap_or_default());
         for member in &members {
@@ -177,7 +177,7 @@ impl Cluster {
             Leadership::Unreachable(_) => Ok(None),
             // A server outside the cluster has no catalog, so the reads would only wait for a leader.
             Leadership::Lost { voters } if voters.is_empty() => Ok(None),
-            _ => unless_unavailable(Catalog::fetch(client)),
+            _ => unless_unavailable("the catalog", Catalog::fetch(client)),
         };
         let (catalog, catalog_refusal) = match &catalog {
             Err(error @ Error::Status { status, text }) if is_rate_limited(error) => {
@@ -251,7 +251,7 @@ impl Leadership {
             other => other?,
         };
         if leader.is_some()
-            && let Some(health) = unless_unavailable(client.call(|api| api.operator().health()))?
+            && let Some(health) = unless_unavailable("the servers' health", client.call(|api| api.operator().health()))?
         {
             return Ok(Self::Led(health));
         }
@@ -265,10 +265,16 @@ fn is_unavailable(error: &Error) -> bool {
 }
 
 /// Returns `Ok(None)` if the request failed because the servers are unreachable. `lictor status` reports that condition
-/// as part of its output, instead of treating it as an error.
-fn unless_unavailable<T>(asked: Result<T, Error>) -> Result<Option<T>, Error> {
+/// as part of its output, instead of treating it as an error. The agent's reason goes to standard error, unless it is
+/// the missing leader, which the verdict names.
+fn unless_unavailable<T>(what: &str, asked: Result<T, Error>) -> Result<Option<T>, Error> {
     match asked {
-        Err(error) if is_unavailable(&error) => Ok(None),
+        Err(error) if is_unavailable(&error) => {
+            if !error.text().ends_with("No cluster leader") {
+                complain!("Warning: cannot read {what}: {error}");
+            }
+            Ok(None)
+        }
         other => other.map(Some),
     }
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use lictor_test_require::require_program;
 use lictor_tests::agent::server_options;
-use lictor_tests::{Agent, binary};
+use lictor_tests::{Agent, binary, until};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, configured, token, wait_for_tokens};
@@ -139,7 +139,7 @@ fn terminal_shows_a_hint_when_a_command_did_nothing() {
         ("kv delete -recurse none", "no key has the prefix"),
         ("kv get a", "use -recurse or -keys"),
         ("kv get a/ -recurse", "Options go before"),
-        ("kv get -datacenter=none a", "No path to datacenter"),
+        ("kv get -datacenter=none a", "lictor catalog datacenters"),
         ("members -status=failed", "No member has"),
         ("force-leave nobody", "no member named"),
         ("lock job false", "-child-exit-code"),
@@ -210,4 +210,22 @@ fn snapshots_pass_through_pipes() {
         (1, "Error restoring snapshot: standard input is empty\n".to_owned())
     );
     assert_eq!(agent.get("/v1/kv/other?raw").text(), "1");
+}
+
+#[test]
+fn tokens_and_response_headers_may_be_outside_ascii() {
+    let acl = r#"acl { enabled = true, default_policy = "deny", tokens { initial_management = "clé" } }"#;
+    let headers = r#"http_config { response_headers { X-Site = "Zürich", X-Broken = "a\nX-Forged: b" } }"#;
+    let agent = Agent::start(&["-dev", &format!("-hcl={acl}"), &format!("-hcl={headers}")]);
+    until("the token works", || (line(&agent, "kv put -token=clé a b").0 == 0).then_some(()));
+    assert!(line(&agent, "kv put -token=clè a b").2.contains("403"));
+    for token in ["clé\r", "cl\né"] {
+        let (status, output, errors) = run(&agent, &["kv", "get", &format!("-token={token}x"), "a"]);
+        assert!(status == 1 && errors.contains("not allowed in an HTTP header"), "{output}{errors}");
+    }
+
+    let answer = agent.get("/v1/agent/health/service/name/caf%C3%A9?token=cl%C3%A9");
+    assert_eq!(answer.header("x-consul-reason"), Some("ServiceName café Not Found"));
+    assert_eq!(answer.header("x-site"), Some("Zürich"));
+    assert_eq!((answer.header("x-broken"), answer.header("x-forged")), (None, None));
 }
