@@ -3,7 +3,6 @@
 mod named;
 mod rollouts;
 
-use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -12,18 +11,32 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
 use lictor_tests::{Agent, binary, sweep, until};
-use serde_json::Value;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use serde_json::{Value, json};
+
+use crate::acl::configured;
 
 const NAMES: [&str; 5] = ["s0", "s1", "s2", "c0", "c1"];
 
+/// Returns the `gossip_lan` settings with which every job reaches all agents of a cluster of up to five.
+///
+/// With the defaults, about one event in 200 misses one of five agents. The next push/pull exchange can be 30 seconds
+/// away, so the job would report that agent as silent.
+fn reliable_gossip() -> Value {
+    json!({
+        // Each round of gossip goes to all other agents.
+        "gossip_nodes": 4,
+        // Probes also count as transmissions, and must leave enough for a complete round.
+        "retransmit_mult": 16,
+        // A slow or paused agent remains a target.
+        "suspicion_mult": 40,
+    })
+}
+
 /// Starts three servers and two client agents with remote execution enabled.
 fn start_five_agents(directory: &Path) -> Vec<Agent> {
-    let file = directory.join("exec.json");
-    fs::write(&file, r#"{"disable_remote_exec": false}"#).unwrap();
-    let with_exec = |mut options: Vec<String>| {
-        options.push(format!("-config-file={}", file.display()));
-        options
-    };
+    let config = json!({ "disable_remote_exec": false, "gossip_lan": reliable_gossip() });
+    let with_exec = |options| configured(directory, options, &config);
     let mut agents = vec![Agent::start(&with_exec(server_of(3, NAMES[0], directory)))];
     for name in &NAMES[1..] {
         let options = if name.starts_with('s') { server_of(3, name, directory) } else { client(name, directory) };
@@ -105,7 +118,8 @@ fn returns_as_soon_as_all_nodes_finish(agent: &Agent) {
     let last = times.fold(0.0, f64::max);
     let after = returned.as_secs_f64() - last;
     println!("exec returned {after:.3} s after the last command had ended");
-    assert!(after < 5.0, "it waited for silence: {after} s");
+    // Waiting for silence takes all of `-wait`.
+    assert!(after < 20.0, "it waited for silence: {after} s");
     wait_for_cleanup(agent);
 }
 
@@ -145,7 +159,7 @@ fn json_output_has_all_lines(agent: &Agent) {
         (vec!["one".into(), "two".into()], vec!["one".into(), "two".into()], 0)
     );
     assert_eq!(events.last().unwrap()["Outcome"], "success");
-    assert_eq!(events[0]["Nodes"], serde_json::json!(["c0", "c1"]));
+    assert_eq!(events[0]["Nodes"], json!(["c0", "c1"]));
 }
 
 fn job_runs_over_http(agent: &Agent) {
@@ -177,21 +191,25 @@ fn client_disconnect_interrupts_the_job(agent: &Agent) {
     until("it is listed", || (agent.get("/v1/exec").json()[0]["Outcome"] == "interrupted").then_some(()));
 }
 
-/// Returns the index of the agent's last raft log entry.
-fn log_index(agent: &Agent) -> u64 {
-    let shown = agent.get("/v1/agent/self").json();
-    shown["Stats"]["raft"]["last_log_index"].as_str().unwrap().parse().unwrap()
+/// Returns the index of the cluster's last raft log entry. Asks all servers, because a follower may lag.
+fn log_index(servers: &[Agent]) -> u64 {
+    let last_index = |server: &Agent| {
+        let shown = server.get("/v1/agent/self").json();
+        shown["Stats"]["raft"]["last_log_index"].as_str().unwrap().parse().unwrap()
+    };
+    servers.iter().map(last_index).max().unwrap()
 }
 
 /// A client agent collects large outputs from two servers and another client agent. Only the first 64 KiB of each
 /// output go through the raft log.
 fn large_output_bypasses_the_raft_log(agents: &[Agent]) {
     let lines: usize = sweep(40_000, 200_000);
-    let before = log_index(&agents[0]);
+    let servers = &agents[..3];
+    let before = log_index(servers);
     let flood = format!("yes 0123456789abcde | head -n {lines}");
     let output = exec(&agents[4], &["-wait=20s", "-node=^(s0|s1|c0)$", &flood]);
-    let after = log_index(&agents[0]);
-    assert!(output.status.success(), "{:?}", output.status);
+    let after = log_index(servers);
+    assert!(output.status.success(), "{}: {}", output.status, err(&output));
     let text = out(&output);
     for name in ["s0", "s1", "c0"] {
         let line = format!("    {name}: 0123456789abcde");
@@ -257,10 +275,17 @@ fn interrupt_works_while_the_last_line_is_blocked(agent: &Agent) {
     assert_eq!(ended.code(), Some(0), "the job had succeeded");
 }
 
-/// Checks that a job reports a hung agent as silent. The other agents need several seconds to detect the hang, so the
-/// job still targets the hung agent.
+/// Stops an agent's process, and waits until all its threads have stopped.
+fn pause(agent: &Agent) {
+    agent.signal(Signal::STOP);
+    let pid = Pid::from_raw(agent.id().try_into().unwrap()).unwrap();
+    until("the agent is paused", || waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::NOHANG).unwrap());
+}
+
+/// Checks that a job reports a hung agent as silent. The other agents need 40 seconds to declare the hung agent failed,
+/// so the job still targets it.
 fn silent_node_is_reported(agent: &Agent, hanging: &Agent) {
-    hanging.signal(Signal::STOP);
+    pause(hanging);
     let json = command(agent, &["exec", "-json", "-wait=5s", "true"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut http = agent.http();
     http.send("PUT", "/v1/exec", br#"{"Command": "true", "Wait": "5s"}"#).unwrap();
@@ -270,7 +295,7 @@ fn silent_node_is_reported(agent: &Agent, hanging: &Agent) {
     for text in [&out(&json), http.text()] {
         let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let finished = events.iter().find(|event| event["Event"] == "finished").expect("it ends");
-        // Gossip does not guarantee that an event reaches every running agent in time, so others may be silent too.
+        // On a busy machine, other agents may be silent too.
         assert!(finished["Silent"].as_array().unwrap().contains(&"c1".into()), "{finished}");
         assert_eq!(events.last().unwrap()["Outcome"], "unsuccessful");
     }

@@ -8,7 +8,7 @@ use lictor_tests::Agent;
 use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
 use serde_json::{Value, json};
 
-use super::{command, document, err, exec, out, wait_for_check, wait_for_cleanup};
+use super::{command, document, err, exec, out, reliable_gossip, wait_for_check, wait_for_cleanup};
 use crate::acl::configured;
 
 /// The nodes that run the service `web`. Each instance is healthy while its [`up_file`] exists.
@@ -24,7 +24,7 @@ fn cluster(directory: &Path) -> Vec<Agent> {
     for (node, service, rack) in [("a", "web", "1"), ("b", "web", "2"), ("c", "web", "2"), ("d", "webhooks", "2")] {
         let check = json!({ "id": "up", "args": ["test", "-e", up_file(directory, node)], "interval": "1s" });
         let config = json!({
-            "disable_remote_exec": false, "node_meta": { "rack": rack },
+            "disable_remote_exec": false, "gossip_lan": reliable_gossip(), "node_meta": { "rack": rack },
             "service": { "id": format!("{service}-1"), "name": service, "tags": [node], "check": check },
         });
         fs::write(up_file(directory, node), "").unwrap();
@@ -118,9 +118,10 @@ fn rolling_restart_waits_for_each_node_to_become_healthy() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let agents = cluster(directory);
-    // The command stops the node's instance and prints the instances that are still up. The test then restarts the
-    // instance.
-    let restart = format!("cd {} && rm $LICTOR_NODE_NAME.up && echo [abc].up", directory.display());
+    // The command stops the node's instance and prints the other instances that are up. The test restarts the
+    // instance, possibly before the command has listed the files.
+    let others = "$(ls | grep -x '[abc].up' | grep -vx $LICTOR_NODE_NAME.up)";
+    let restart = format!("cd {} && rm $LICTOR_NODE_NAME.up && echo {others}", directory.display());
     let gated = ["-service-name=web", "-wait-healthy"];
 
     let args = [&["exec", "-format=json", "-wait=20s"], &gated[..], &[&restart]].concat();
