@@ -103,6 +103,45 @@ need() {
   command -v "$1" >/dev/null || { apt-get update && apt-get install -y --no-install-recommends "$2"; }
 }
 
+# Prints an excerpt of the first failed tests in a log of `cargo test`, and names the others: excerpt_failures LOG
+#
+# Some CI systems keep only the end of the output, so the result has at most 20 lines.
+excerpt_failures() {
+  awk -v max_tests=3 -v max_lines=5 '
+    # Omits the middle, because the dump of a process ends with its standard error.
+    function shortened(line) {
+      return length(line) <= 400 ? line : substr(line, 1, 240) " [...] " substr(line, length(line) - 152)
+    }
+    /^---- .* stdout ----$/ {
+      names[++count] = substr($0, 6, length($0) - 17)
+      lines = has_panicked = 0
+      is_open = 1
+      next
+    }
+    /process didn.t exit successfully: .*\(signal: / {
+      names[++count] = "a test executable"
+      excerpts[count] = shortened($0) "\n"
+    }
+    /^(failures:$|test result:|error:)/ { is_open = 0 }
+
+    # The first panic replaces the earlier output of the test.
+    is_open && !has_panicked && /^thread .* panicked at / {
+      excerpts[count] = ""
+      lines = 0
+      has_panicked = 1
+      sub(/^thread .* panicked at /, "panicked at ")
+    }
+    has_panicked && /^(note: run with|stack backtrace:|-- the last lines of process)/ { is_open = 0 }
+    is_open && NF && lines++ < max_lines { excerpts[count] = excerpts[count] "  " shortened($0) "\n" }
+
+    END {
+      for (i = 1; i <= count && i <= max_tests; i++) printf "failed: %s\n%s", shortened(names[i]), excerpts[i]
+      for (; i <= count; i++) others = others " " names[i]
+      if (others != "") print shortened("failed, " count - max_tests " more:" others)
+    }
+  ' "$1"
+}
+
 summarize() {
   local status=$?
   signal TERM
@@ -114,7 +153,10 @@ summarize() {
   if [ -e "$logs/results" ]; then
     awk '{ passed += $4; failed += $6 } END { printf "tests: %d passed, %d failed\n", passed, failed }' "$logs/results"
   fi
-  [ "$status" = 0 ] || echo "FAILED: ${failed:-the script ended early}"
+  if [ "$status" != 0 ]; then
+    [ ! -e "$logs/tests.log" ] || excerpt_failures "$logs/tests.log" || true
+    echo "FAILED: ${failed:-the script ended early}"
+  fi
 }
 trap summarize EXIT
 trap 'exit 130' INT
