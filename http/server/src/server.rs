@@ -172,8 +172,9 @@ impl Server {
         self.connections.clone()
     }
 
-    /// Stops accepting connections, and waits up to `limit` until the open ones have ended, for a restart that fails no
-    /// request. Each connection ends with its next response or after a short idle time. Streams are cut off.
+    /// Stops accepting connections, and waits up to `limit` until the open ones have ended, before a restart. Each
+    /// connection ends with its next response or after a short idle time. A request that crosses the closing of an idle
+    /// connection gets no response. Streams are cut off.
     ///
     /// New connections wait for a process that holds [duplicates](Listener::duplicate) of the sockets, so the files of
     /// Unix sockets stay. The caller must end the blocking queries, and then call [`shutdown`](Self::shutdown).

@@ -552,8 +552,8 @@ settings! {
         /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
         /// Highest version of Lictor's agent-to-agent protocol that this agent uses. The cluster switches to a new
-        /// version only when all servers allow it. To keep an upgrade reversible, limit one server to the old release's
-        /// protocol version.
+        /// version only when all servers allow it. To keep an upgrade reversible, limit one server in each datacenter
+        /// to the old release's protocol version.
         max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", in Protocol::default().0.., "-max-protocol=<number>";
     }
     "Initial autopilot settings" {
