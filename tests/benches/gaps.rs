@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use lictor_tests::client::Client;
 use lictor_tests::cluster::{client, joining, leader, server_of, wait_for_members};
 use lictor_tests::load::Load;
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, uninterrupted, until};
 use serde_json::{Value, json};
 
 /// The number of operations in a transaction.
@@ -208,7 +208,7 @@ fn initial_state(agent: &Agent, token: &str) -> usize {
     stream.write_all(request.as_bytes()).expect("the request is sent");
     let (mut buffer, mut text, mut total) = (vec![0; 1 << 16], Vec::new(), 0);
     while !String::from_utf8_lossy(&text).contains(NARROW_KEY) {
-        let count = stream.read(&mut buffer).expect("the stream continues");
+        let count = uninterrupted(|| stream.read(&mut buffer)).expect("the stream continues");
         assert!(count > 0, "the stream has ended: {}", String::from_utf8_lossy(&text));
         // The name may span two reads.
         text.drain(..text.len().saturating_sub(NARROW_KEY.len()));

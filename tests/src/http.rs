@@ -173,17 +173,11 @@ impl Http {
 
     fn fill(&mut self) -> io::Result<()> {
         let mut piece = [0; 16 << 10];
-        loop {
-            match self.stream.read(&mut piece) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(length) => {
-                    self.unread.extend_from_slice(&piece[..length]);
-                    return Ok(());
-                }
-                // Linux does not restart a read that has a timeout. Even the ignored SIGCHLD interrupts the read, if it
-                // arrives while another test's thread blocks signals to spawn a process.
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+        match crate::uninterrupted(|| self.stream.read(&mut piece))? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            length => {
+                self.unread.extend_from_slice(&piece[..length]);
+                Ok(())
             }
         }
     }

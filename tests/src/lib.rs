@@ -10,6 +10,7 @@ pub mod client;
 pub mod cluster;
 pub mod http;
 pub mod installed;
+mod interrupt;
 pub mod load;
 pub mod netns;
 mod ports;
@@ -20,5 +21,6 @@ use lictor_test_signals as _;
 
 pub use agent::Agent;
 pub use http::{Answer, Http};
+pub use interrupt::uninterrupted;
 pub use lictor_test_require::{find_program, require, require_full_size, require_program, sweep};
 pub use wait::until;

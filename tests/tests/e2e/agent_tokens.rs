@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::process::Command;
 
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, uninterrupted, until};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
@@ -63,7 +63,7 @@ fn dns_uses_its_own_token() {
     let addresses = || {
         socket.send(b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x06consul\x07service\x06consul\0\0\x01\0\x01").unwrap();
         let mut message = [0; 512];
-        socket.recv(&mut message).unwrap();
+        uninterrupted(|| socket.recv(&mut message)).unwrap();
         u16::from_be_bytes([message[6], message[7]])
     };
     assert_eq!(addresses(), 0);

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use lictor_tests::agent::{Signal, server_options};
-use lictor_tests::{Agent, require, require_program, until};
+use lictor_tests::{Agent, require, require_program, uninterrupted, until};
 use serde_json::{Value, json};
 
 use crate::operator::run;
@@ -83,7 +83,7 @@ fn systemd_is_notified_of_the_agent_state() {
     socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let next = || {
         let mut buffer = [0; 200];
-        let length = socket.recv(&mut buffer).unwrap();
+        let length = uninterrupted(|| socket.recv(&mut buffer)).unwrap();
         String::from_utf8_lossy(&buffer[..length]).lines().next().unwrap().to_owned()
     };
     let mut command = Command::new("env");

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client, joining, leader, server_of, wait_for_voters};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, require, require_program, until};
+use lictor_tests::{Agent, require, require_program, uninterrupted, until};
 use serde_json::json;
 
 /// A recursor timeout that allows for a busy machine. With the default of 2 s, a delayed recursor causes a SERVFAIL.
@@ -306,7 +306,7 @@ fn silent_recursors_do_not_exhaust_file_descriptors() {
     agent.put("/v1/kv/a", b"written");
     client.set_nonblocking(false).unwrap();
     client.send(&question(QUESTIONS, "consul.service.consul", A)).unwrap();
-    client.recv(&mut buffer).unwrap();
+    uninterrupted(|| client.recv(&mut buffer)).unwrap();
     assert_eq!((&buffer[..2], buffer[7]), (&QUESTIONS.to_be_bytes()[..], 1), "names of the cluster are answered");
 }
 
@@ -354,7 +354,7 @@ fn silent_recursor_delays_one_query_and_is_preferred_again_after_recovery() {
     let ask = |number: u16| {
         let mut buffer = [0; 512];
         client.send(&question(number, "www.ext.example", A)).unwrap();
-        let length = client.recv(&mut buffer).unwrap();
+        let length = uninterrupted(|| client.recv(&mut buffer)).unwrap();
         buffer[length - 1]
     };
     assert!((0..QUESTIONS).all(|number| ask(number) == 2));
@@ -400,7 +400,7 @@ fn small_queries_do_not_wait_behind_large_responses() {
     let mut buffer = [0; 512];
     for number in 0..100 {
         client.send(&question(number, "few.service.consul", A)).unwrap();
-        let length = client.recv(&mut buffer).unwrap();
+        let length = uninterrupted(|| client.recv(&mut buffer)).unwrap();
         // The response has one answer record, which ends with the address.
         assert_eq!(
             (&buffer[..2], buffer[7], &buffer[length - 4..length]),

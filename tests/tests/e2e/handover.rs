@@ -9,7 +9,7 @@ use lictor_tests::agent::{Process, Signal};
 use lictor_tests::binary::lictor;
 use lictor_tests::cluster::{client, joining, status, wait_for_members};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, Http, until};
+use lictor_tests::{Agent, Http, uninterrupted, until};
 use serde_json::json;
 
 /// Returns the value of a setting in the packaged unit.
@@ -112,7 +112,7 @@ fn sockets_go_to_systemd_only_for_a_restart() {
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let next = || {
         let mut buffer = [0; 200];
-        let length = socket.recv(&mut buffer).unwrap();
+        let length = uninterrupted(|| socket.recv(&mut buffer)).unwrap();
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
     let mut command = Command::new("env");

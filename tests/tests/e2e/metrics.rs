@@ -7,7 +7,7 @@ use std::net::UdpSocket;
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining, leader, server_of, wait_for_voters};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, uninterrupted, until};
 use serde_json::json;
 
 use super::acl::{ask, configured};
@@ -208,7 +208,7 @@ fn statsd_gets_the_metrics() {
     let _agent = Agent::start(&["-dev", &config]);
     until("a gauge arrives", || {
         let mut datagram = [0; 1500];
-        let length = statsd.recv(&mut datagram).unwrap();
+        let length = uninterrupted(|| statsd.recv(&mut datagram)).unwrap();
         let text = str::from_utf8(&datagram[..length]).unwrap();
         text.lines().any(|line| line == "consul.members.servers.dc1:1|g").then_some(())
     });

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use lictor_tests::cluster::{client, server_of, status, wait_for_voters};
 use lictor_tests::netns::Net;
 use lictor_tests::wait::until_within;
-use lictor_tests::{Agent, require, require_program, sweep, until};
+use lictor_tests::{Agent, require, require_program, sweep, uninterrupted, until};
 
 /// A generous timeout, because packet loss slows everything down.
 const LONG: Duration = Duration::from_secs(90);
@@ -104,7 +104,7 @@ fn assert_packet_loss(net: &Net) {
         from.send_to(b"x", target).unwrap();
     }
     let mut arrived = 0;
-    while arrived < SENT && to.recv(&mut [0; 8]).is_ok() {
+    while arrived < SENT && uninterrupted(|| to.recv(&mut [0; 8])).is_ok() {
         arrived += 1;
     }
     // The expected count is 160. Allow five standard deviations on each side.

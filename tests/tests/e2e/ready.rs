@@ -9,7 +9,7 @@ use lictor_tests::client::Client;
 use lictor_tests::cluster::{client, joining, own_address, server_of};
 use lictor_tests::load::{Background, Load};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, sweep, until};
+use lictor_tests::{Agent, sweep, uninterrupted, until};
 use serde_json::json;
 
 use super::acl::configured;
@@ -64,7 +64,7 @@ fn look_up(agent: &Agent) -> Background<u32> {
     Background::start(Duration::from_millis(sweep(200, 20)), 0, move |found| {
         let mut reply = [0; 512];
         socket.send(&dns::question(1, "web.service.consul", dns::A)).unwrap();
-        socket.recv(&mut reply).unwrap();
+        uninterrupted(|| socket.recv(&mut reply)).unwrap();
         match (reply[3] & 15, reply[7]) {
             (0, 1) => *found += 1,
             (code, records) => assert_eq!(code, SERVFAIL, "with {records} records"),

@@ -7,7 +7,7 @@ use std::process::Command;
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, Answer, binary, until};
+use lictor_tests::{Agent, Answer, binary, uninterrupted, until};
 use serde_json::{Value, json};
 
 use super::acl::configured;
@@ -253,7 +253,7 @@ fn syslog_gets_the_log_and_never_blocks_the_agent() {
     let expected = format!("<157>lictor[{}]: agent: configuration reloaded", agent.id());
     let mut message = [0; 8192];
     loop {
-        let length = daemon.recv(&mut message).unwrap();
+        let length = uninterrupted(|| daemon.recv(&mut message)).unwrap();
         if message[..length].starts_with(expected.as_bytes()) {
             break;
         }
