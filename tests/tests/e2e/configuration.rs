@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
-use lictor_tests::agent::{Signal, server_options};
+use lictor_tests::agent::{Process, Signal, server_options};
 use lictor_tests::{Agent, require, require_program, uninterrupted, until};
 use serde_json::{Value, json};
 
@@ -149,4 +149,49 @@ fn pid_1_of_a_container_reaps_orphans() {
     until("it runs again", || (output() != one).then_some(()));
     // Once the last orphan is reaped, the agent is the only remaining child.
     until("nothing is left of them", || (children(&first).len() == 1).then_some(()));
+}
+
+#[test]
+fn mistyped_join_entries_are_reported_without_their_values() {
+    let seed = Agent::dev();
+    let agent = Agent::start(&[
+        "-dev",
+        "-node=joiner",
+        "-retry-join=exec=echo hunter2 > /dev/null",
+        "-retry-join=provider: aws, secret_access_key: hunter2",
+        r#"-retry-join={{ "no/host" }}"#,
+        "-join=aws secret_access_key hunter2",
+        // One usable entry is enough for the start.
+        &format!("-join={}", seed.gossip()),
+    ]);
+    until("the first join is complete", || agent.output().contains("    Join completed").then_some(()));
+    let output = until("both entries are reported", || {
+        Some(agent.output()).filter(|output| output.matches("contains white space").count() == 2)
+    });
+    assert!(output.contains("entry 2 of retry_join cannot be joined"), "{output}");
+    assert!(!output.contains("hunter2") && !agent.get("/v1/agent/self").text().contains("hunter2"), "{output}");
+}
+
+#[test]
+fn agent_with_only_a_mistyped_join_entry_fails_to_join() {
+    for (option, setting) in [
+        ("-join", "start_join"),
+        ("-join-wan", "start_join_wan"),
+        ("-retry-join", "retry_join"),
+        ("-retry-join-wan", "retry_join_wan"),
+    ] {
+        let entry = format!("{option}=exec /bin/false --token hunter2");
+        let mut process = Process::agent(&[
+            "-dev",
+            "-serf-wan-port=0",
+            "-retry-max=1",
+            "-retry-max-wan=1",
+            "-retry-interval=10ms",
+            "-retry-interval-wan=10ms",
+            &entry,
+        ]);
+        assert!(!process.wait().success());
+        let output = process.output();
+        assert!(output.contains(&format!("resolve <entry 1 of {setting}>")) && !output.contains("hunter2"), "{output}");
+    }
 }

@@ -12,6 +12,7 @@ mod exec;
 mod gossip;
 mod interfaces;
 mod limits;
+mod mistyped_joins;
 mod node;
 mod role;
 pub(crate) mod sources;
@@ -141,10 +142,11 @@ impl Plan {
 
     /// Fills in defaults and validates the settings. The error is a message for the user. The checks are ordered so
     /// that Lictor reports the same first error as Consul.
-    pub(crate) fn of(config: PartialConfig) -> Result<Self, String> {
+    pub(crate) fn of(mut config: PartialConfig) -> Result<Self, String> {
         let given = Given(config.clone());
+        let mut warnings = mistyped_joins::redact(&mut config);
         let config = templates::filled(config)?;
-        let mut warnings = auto_join::warnings(&config);
+        warnings.extend(auto_join::warnings(&config));
         let node = Node::of(&config, &mut warnings)?;
         let endpoints = Endpoints::of(&config, &node, &mut warnings)?;
         let leaving = Leaving::of(&config, node.role.server)?;
