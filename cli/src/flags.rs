@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 
 use clap::builder::ArgAction;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command};
 pub(crate) use lictor_agent::support::go::number;
 pub(crate) use lictor_http::spelling::nearest;
@@ -215,6 +216,19 @@ fn suggestion<'c>(command: &'c Command, path: &[String], name: &str) -> Option<&
 /// Returns the full name of a command, such as `lictor kv get`.
 fn full_name(path: &[String]) -> String {
     ["lictor"].into_iter().chain(path.iter().map(String::as_str)).collect::<Vec<_>>().join(" ")
+}
+
+/// Shortens an unexpected argument in a clap error to the part before `=`. The rest may be a secret, as in an unquoted
+/// `-retry-join provider=aws secret_access_key=...`.
+pub(crate) fn without_stray_value(mut error: clap::Error) -> clap::Error {
+    if error.kind() == ErrorKind::UnknownArgument
+        && let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg)
+        && let Some((name, _)) = argument.split_once('=')
+    {
+        let name = ContextValue::String(name.to_owned());
+        error.insert(ContextKind::InvalidArg, name);
+    }
+    error
 }
 
 /// Returns the first line of a clap error, with options written with a single dash.

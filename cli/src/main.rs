@@ -153,7 +153,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
         agent::release_kept_sockets();
         return help::show(&definition, &parsed.path);
     }
-    let status = execute(definition, parsed.args);
+    let status = execute(definition, &parsed.path, parsed.args);
     if let Some(option) = parsed.misplaced {
         hint::hint(format_args!(
             "{option} was treated as a positional argument, not as an option. Options go before the first argument."
@@ -162,10 +162,11 @@ fn run(args: Vec<OsString>) -> ExitCode {
     status
 }
 
-/// Parses a command line in clap's syntax, and runs the command.
-fn execute(definition: Command, args: Vec<OsString>) -> ExitCode {
+/// Parses a command line in clap's syntax, and runs the command that `path` names.
+fn execute(definition: Command, path: &[String], args: Vec<OsString>) -> ExitCode {
     let matches = match definition.try_get_matches_from(args) {
         Ok(matches) => matches,
+        Err(error) if path == ["agent"] => return refuse(&flags::sentence(&flags::without_stray_value(error))),
         Err(error) => return refuse(&flags::sentence(&error)),
     };
     let cli = match Cli::from_arg_matches(&matches) {

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use lictor_tests::agent::{Process, Signal, server_options};
-use lictor_tests::{Agent, require, require_program, uninterrupted, until};
+use lictor_tests::{Agent, binary, require, require_program, uninterrupted, until};
 use serde_json::{Value, json};
 
 use crate::operator::run;
@@ -194,4 +194,14 @@ fn agent_with_only_a_mistyped_join_entry_fails_to_join() {
         let output = process.output();
         assert!(output.contains(&format!("resolve <entry 1 of {setting}>")) && !output.contains("hunter2"), "{output}");
     }
+}
+
+#[test]
+fn unquoted_join_option_is_reported_without_its_value() {
+    let mut command = Command::new(binary::lictor());
+    let output =
+        command.args(["agent", "-retry-join", "provider=aws", "secret_access_key=hunter2=="]).output().unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(!output.status.success());
+    assert!(said.contains("unexpected argument 'secret_access_key' found") && !said.contains("hunter2"), "{said}");
 }
