@@ -26,7 +26,7 @@ fn max_protocol_below_the_active_version_is_refused() {
     agent.end(Signal::KILL);
     for option in ["-max-protocol=7", "-max-protocol=9"] {
         let output = refusal(directory.path(), &[option]);
-        assert!(output.contains("already needs protocol 14"), "{output}");
+        assert!(output.contains("already needs protocol 14. Set max_protocol to 14 or higher, or remove"), "{output}");
     }
     Agent::on(directory.path()).wait_for_leader();
 }

@@ -179,9 +179,9 @@ impl Recovered {
         let (needed, most) = (self.protocol(), config.protocol);
         if config.server && needed > most {
             return Err(format!(
-                "max_protocol is {most}, but this server's data already needs protocol {needed}. Remove max_protocol \
-                 from the configuration. A downgrade needs a snapshot from before the upgrade: see \"Rolling back\" in \
-                 docs/guide/upgrading.md"
+                "max_protocol is {most}, but this server's data already needs protocol {needed}. Set max_protocol to \
+                 {needed} or higher, or remove it. A downgrade needs a snapshot from before the upgrade: see \
+                 \"Rolling back\" in docs/guide/upgrading.md"
             ));
         }
         let Some(forced) = self.forced.as_ref().filter(|forced| !forced.servers.contains_key(&config.id)) else {
