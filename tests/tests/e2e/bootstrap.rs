@@ -82,7 +82,8 @@ fn datacenter_id_is_available_without_servers() {
     agent.end(Signal::KILL);
     assert_eq!(stored_id("c1").unwrap().trim_end(), id);
 
-    assert!(stored_id("lost").unwrap_err().contains("not the data directory of a client agent"));
+    let error = stored_id("lost").unwrap_err();
+    assert!(error.contains("not the data directory of a client agent") && error.contains("`lictor status`"), "{error}");
     std::fs::write(root.join("c1/agent/cluster"), "damaged").unwrap();
     assert!(stored_id("c1").unwrap_err().contains("not a Lictor state file"));
 }
