@@ -35,6 +35,35 @@ fn set_colors(site: &mut Site, color: &str) {
     site.set_color(SECONDARY, color);
 }
 
+/// Starts the primary's servers after only the `rm` of `replace_log`, and asserts that no other agent uses the empty
+/// cluster. Stops the servers again.
+fn forget_bootstrap(site: &mut Site, replace_log: &[Step]) {
+    let mut commands = replace_log.iter().flat_map(|step| &step.commands);
+    let (remove, _) = commands.find(|(command, _)| command.starts_with("rm ")).expect("the page removes the log");
+    // The client agent still considers the old servers alive, so its periodic state exchange could give their ID to the
+    // new ones. The page warns of that race.
+    site.client(PRIMARY).must("kill -STOP $agent");
+    let servers = &mut site.datacenters[PRIMARY].machines[SERVERS];
+    for server in &mut *servers {
+        server.must(remove);
+        server.must("test ! -e var/lib/lictor/agent/members && systemctl start lictor");
+    }
+    servers.iter_mut().for_each(|server| server.must("lictor ready -wait=2m"));
+
+    // The restart makes the client agent run the old release too.
+    let client = site.client(PRIMARY);
+    for resume in ["kill -CONT $agent", "systemctl restart lictor"] {
+        client.must(&format!(": > agent.log && {resume}"));
+        client.retry("grep -q 'belongs to another cluster' agent.log");
+    }
+    for datacenter in [PRIMARY, SECONDARY] {
+        // The empty cluster would answer with 404. Without servers, the token may be unknown.
+        let answer = site.client(datacenter).ask("GET", "/v1/kv/app/color?dc=dc1", "");
+        assert!(matches!(answer.status, 403 | 500), "status {} in datacenter {datacenter}", answer.status);
+    }
+    site.datacenters[PRIMARY].machines[SERVERS].iter_mut().for_each(|server| server.must("systemctl stop lictor"));
+}
+
 #[test]
 fn upgrade_is_rolled_back_before_and_after_the_activation() {
     let Some(old) = require("released-binaries", unpack(LATEST)) else { return };
@@ -56,6 +85,7 @@ fn upgrade_is_rolled_back_before_and_after_the_activation() {
     site.assert_serves("green");
 
     // The activation also shows that the first rollback has left no `max_protocol` behind.
+    site.values.push(("blue", "green".to_owned()));
     site.follow(PRIMARY, &prepare);
     site.upgrade(new);
     wait_for_protocol(&site, |version| version.parse::<u8>().ok() > LATEST.protocol.parse().ok());
@@ -64,6 +94,9 @@ fn upgrade_is_rolled_back_before_and_after_the_activation() {
         site.follow(datacenter, &stop);
         site.install(datacenter, &old);
         site.copy_to_servers(datacenter, "before-upgrade.snap");
+        if datacenter == PRIMARY {
+            forget_bootstrap(&mut site, &replace_log);
+        }
         site.follow(datacenter, &replace_log);
         site.follow(datacenter, &start);
     }
