@@ -118,18 +118,21 @@ impl Interval {
 
 impl Change {
     fn of(kind: Kind, earlier: Option<&Value>, later: &Value) -> Self {
-        let (count_before, total_before) = match earlier {
-            None => (0, 0.0),
-            Some(Value::Number(number)) => (0, *number),
-            Some(Value::Times(times)) => (times.histogram.get_sample_count(), times.histogram.get_sample_sum()),
+        let totals = |value: &Value| match value {
+            Value::Number(number) => (0, *number),
+            Value::Times(times) => (times.histogram.get_sample_count(), times.histogram.get_sample_sum()),
         };
+        // A total that has fallen has started again, as a follower's series does in each new leadership.
+        let (count_now, total_now) = totals(later);
+        let (count_before, total_before) =
+            earlier.map(totals).filter(|(count, total)| *count <= count_now && *total <= total_now).unwrap_or_default();
         match later {
             Value::Number(number) if kind == Kind::Counter => Self::Rise(number - total_before),
             Value::Number(number) => Self::Level(*number),
             Value::Times(times) => {
-                let count = times.histogram.get_sample_count() - count_before;
+                let count = count_now - count_before;
                 let latest = times.recent.iter().rev().take(count.try_into().unwrap_or(usize::MAX));
-                let sum = (times.histogram.get_sample_sum() - total_before) * 1e3;
+                let sum = (total_now - total_before) * 1e3;
                 Self::Operations { count, sum, latest: latest.map(|seconds| seconds * 1e3).collect() }
             }
         }
@@ -184,6 +187,24 @@ mod tests {
             }],
         });
         assert_eq!(interval(&[1, 2, 3]).json(&telemetry("").0), expected);
+    }
+
+    #[test]
+    fn a_series_that_has_started_again_counts_from_zero() {
+        let lines = |proposals: u64, writes: &[u64]| {
+            let snapshot = |proposals: u64, writes: &[u64]| {
+                vec![
+                    (named("consul.raft.apply"), vec![series(&[], proposals)]),
+                    (named("consul.kvs.apply"), vec![series(&[], times(writes.iter().copied()))]),
+                ]
+            };
+            let interval =
+                Interval::between(&snapshot(5, &[3, 3]), &snapshot(proposals, writes), UNIX_EPOCH..UNIX_EPOCH);
+            interval.statsd_lines(&telemetry("").0)
+        };
+        assert_eq!(lines(2, &[7]), ["consul.raft.apply:2|c", "consul.kvs.apply:7000.000|ms"]);
+        assert_eq!(lines(5, &[1, 1]), ["consul.kvs.apply:1000.000|ms"; 2]);
+        assert_eq!(lines(5, &[3, 3]), [""; 0]);
     }
 
     #[test]
