@@ -54,6 +54,8 @@ mod plan_file;
 mod rest;
 pub mod run;
 pub mod scenario;
+#[doc(hidden)]
+pub mod shared;
 pub mod shrink;
 pub mod stats;
 pub mod swarm;

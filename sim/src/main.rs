@@ -12,6 +12,7 @@ mod mutants;
 mod plan_commands;
 mod programs;
 mod rust_source;
+mod seed_options;
 mod spelling;
 mod summary;
 mod swarm_command;

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::hash::{BuildHasher as _, RandomState};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -19,19 +17,14 @@ use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, Summary, Template, swarm_plans};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
+use crate::seed_options::{OPEN_END, Shard, fresh_seeds, parse_open_seeds, parse_time_limit};
 use crate::spelling::Spelling;
 use crate::swarm_results::{Batch, SharedResults};
 use crate::workspace::processors;
 use crate::{json_output, summary};
 
-/// The end of a range of seeds that was written as `A..`.
-const OPEN_END: u64 = u64::MAX;
-
 /// The duration of a swarm without `--seeds` and `--for`.
 const DEFAULT_TIME: Duration = Duration::from_secs(30);
-
-/// The seeds at which `--fresh` may start. Lower seeds are likely to have run before.
-const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct SwarmArgs {
@@ -107,10 +100,6 @@ pub(crate) struct SwarmArgs {
     json: bool,
 }
 
-fn parse_time_limit(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 10m")
-}
-
 /// The scenarios selected by `--scenario`: either one or all.
 #[derive(Clone, Debug)]
 struct Scenarios(Vec<ScenarioName>);
@@ -166,70 +155,10 @@ impl fmt::Display for Source {
     }
 }
 
-/// One of several disjoint parts of a range of seeds.
-#[derive(Clone, Copy, Debug)]
-struct Shard {
-    /// The shard's number, from 1 to `count`.
-    number: NonZeroU64,
-    count: NonZeroU64,
-}
-
-impl FromStr for Shard {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.split_once('/')
-            .and_then(|(number, count)| Some(Self { number: number.parse().ok()?, count: count.parse().ok()? }))
-            .filter(|shard| shard.number <= shard.count)
-            .ok_or("expected a shard in the form I/N with I from 1 to N, for example 2/8")
-    }
-}
-
-impl Shard {
-    /// Returns the part of `seeds` that starts at the shard's first seed. Fails if the shard has no seed.
-    fn range(self, seeds: &Range<u64>) -> Result<Range<u64>, String> {
-        let Self { number, count } = self;
-        let range = seeds.start.saturating_add(number.get() - 1)..seeds.end;
-        if range.is_empty() {
-            return Err(format!(
-                "shard {number}/{count} of the seeds {seeds:?} is empty: use more seeds or fewer shards"
-            ));
-        }
-        Ok(range)
-    }
-}
-
-pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
-    let number = |text: &str| {
-        text.parse::<u64>().map_err(|_| format!("`{text}` is not a valid seed: expected a non-negative integer"))
-    };
-    let (from, to) = text.split_once("..").ok_or("expected a range of seeds in the form A..B, for example 0..2000")?;
-    let (from, to) = (number(from)?, number(to)?);
-    if from < to {
-        Ok(from..to)
-    } else {
-        Err(format!("the range {from}..{to} is empty: the end is exclusive and must be greater than the start"))
-    }
-}
-
-/// Like [`parse_seeds`], but also accepts `A..`.
-fn parse_open_seeds(text: &str) -> Result<Range<u64>, String> {
-    match text.split_once("..") {
-        Some((from, "")) => parse_seeds(&format!("{from}..{OPEN_END}")),
-        _ => parse_seeds(text),
-    }
-}
-
 impl SwarmArgs {
     /// Returns the seeds to run, before sharding. With `--fresh`, draws the first seed and prints it.
     fn seeds(&self) -> Range<u64> {
-        if !self.fresh {
-            return self.seeds.clone().unwrap_or(0..OPEN_END);
-        }
-        let random = RandomState::new().hash_one(SystemTime::now());
-        let first = FRESH_SEEDS.start + random % (FRESH_SEEDS.end - FRESH_SEEDS.start);
-        complain!("starting at seed {first}");
-        first..OPEN_END
+        if self.fresh { fresh_seeds() } else { self.seeds.clone().unwrap_or(0..OPEN_END) }
     }
 
     /// Returns the sources to run in turn, and the spelling of the output. Prints a note if `--seeds` implies the default

@@ -9,7 +9,7 @@ use super::{datacenters, fields_of};
 use crate::fault::effect;
 use crate::fault::network::Partition;
 use crate::fault::spelling::{self, DURATIONS, ISOLATE, ISOLATION};
-use crate::fault::{Kind, ScheduledFault, kinds};
+use crate::fault::{Kind, ScheduledFault, Target, kinds};
 use crate::plan::{Cut, Plan};
 
 /// The default start time of a fault, used if the `at` field is missing. The cluster has elected its first leader by
@@ -103,6 +103,28 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan, origin: Origin) -> Result<Entr
         effect::check(kind, &reader.settings, plans[datacenter]).map_err(never)?;
     }
     Ok(Entry::Fault { datacenter, fault })
+}
+
+/// Reads one fault of a hand-written plan that has a single datacenter.
+///
+/// # Errors
+/// Fails if the entry is invalid, or if the fault can never fire in `plan`.
+pub fn read_fault(entry: &Node<'_>, plan: &Plan) -> Result<ScheduledFault, String> {
+    match read(entry, plan, Origin::HandWritten)? {
+        Entry::Fault { fault, .. } => Ok(fault),
+        Entry::Cuts(_) => Err(entry.error("the plan must have a single datacenter")),
+    }
+}
+
+/// Reads a host of `plan`, or a role.
+///
+/// # Errors
+/// Fails if the value names neither.
+pub fn read_target(node: &Node<'_>, plan: &Plan) -> Result<Target, String> {
+    let sizes = vec![plan.hosts.len()];
+    let mut reader =
+        Reader { kind: &Partition::KIND, sizes, datacenter: None, settings: Map::new(), given: Vec::new() };
+    Target::deserialize(reader.target(node, &ROLES)?).map_err(|why| node.error(why))
 }
 
 /// Returns the end time of a fault, in milliseconds.

@@ -12,8 +12,8 @@
 //! | `saved.rs` | complete plans in the spelling of hand-written ones |
 //! | `template.rs` | one file with different seeds |
 
-mod faults;
-mod node;
+pub(crate) mod faults;
+pub(crate) mod node;
 mod overlay;
 mod saved;
 pub(crate) mod template;
@@ -119,11 +119,7 @@ impl FromStr for Plan {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        if text.trim().is_empty() {
-            return Err("the plan is empty: write a JSON object, such as `{}` to use the defaults".to_owned());
-        }
-        let Document(value) = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
+        let value = parse_document(text)?;
         let root = Node::root(&value);
         let plan = read(&root)?;
         check_keys(&root, true)?;
@@ -158,6 +154,24 @@ impl Plan {
         }
         warnings
     }
+}
+
+/// Parses the JSON of a plan, and ignores a byte-order mark.
+fn parse_document(text: &str) -> Result<Value, String> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    if text.trim().is_empty() {
+        return Err("the plan is empty: write a JSON object, such as `{}` to use the defaults".to_owned());
+    }
+    let Document(value) = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
+    Ok(value)
+}
+
+/// Reads the JSON of a plan file, without interpreting its fields.
+///
+/// # Errors
+/// Fails if the file cannot be read or is not JSON. The error names the file.
+pub fn read_document(path: &Path) -> Result<Value, String> {
+    parse_document(&read_file(path)?).map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
 }
 
 fn read_file(path: &Path) -> Result<String, String> {

@@ -44,33 +44,37 @@ const SYNONYMS: [(&str, &str); 28] = [
 
 /// A JSON value and its path in the file.
 #[derive(Clone, Debug)]
-pub(super) struct Node<'a> {
-    pub(super) value: &'a Value,
+#[non_exhaustive]
+pub struct Node<'a> {
+    /// The value.
+    pub value: &'a Value,
     /// The path, such as `faults[1].at`. The root's path is empty.
     pub(super) path: String,
 }
 
 impl<'a> Node<'a> {
-    pub(super) const fn root(value: &'a Value) -> Self {
+    /// Returns the node of a whole document.
+    pub const fn root(value: &'a Value) -> Self {
         Self { value, path: String::new() }
     }
 
     /// Returns an error message that is prefixed with this value's path.
-    pub(super) fn error(&self, why: impl Display) -> String {
+    pub fn error(&self, why: impl Display) -> String {
         if self.path.is_empty() { why.to_string() } else { format!("{}: {why}", self.path) }
     }
 
     /// Returns the error for a value of the wrong type or form.
-    pub(super) fn expected(&self, what: &str) -> String {
+    pub fn expected(&self, what: &str) -> String {
         self.error(format!("expected {what}, but found {}", short(&self.value.to_string())))
     }
 
     /// Returns the error for an unknown key in this object. `known` lists the valid keys.
-    pub(super) fn unknown_key(&self, key: &str, known: &[&str]) -> String {
+    pub fn unknown_key(&self, key: &str, known: &[&str]) -> String {
         self.error(format!("unknown key `{}`: {}", short(key), suggest(key, known)))
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<Self> {
+    /// Returns a field of an object.
+    pub fn get(&self, key: &str) -> Option<Self> {
         self.value.get(key).map(|value| self.child(key, value))
     }
 
@@ -84,23 +88,23 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the fields of an object.
-    pub(super) fn fields(&self) -> Result<Vec<(&'a str, Self)>, String> {
+    pub fn fields(&self) -> Result<Vec<(&'a str, Self)>, String> {
         Ok(self.object()?.iter().map(|(key, value)| (key.as_str(), self.child(key, value))).collect())
     }
 
     /// Returns the items of a list. If the value is not a list, the error says that `what` was expected.
-    pub(super) fn items(&self, what: &str) -> Result<Vec<Self>, String> {
+    pub fn items(&self, what: &str) -> Result<Vec<Self>, String> {
         let items = self.value.as_array().ok_or_else(|| self.expected(what))?.iter().enumerate();
         Ok(items.map(|(number, value)| Self { value, path: format!("{}[{number}]", self.path) }).collect())
     }
 
     /// Returns the value as a string. If it is not a string, the error says that `what` was expected.
-    pub(super) fn string(&self, what: &str) -> Result<&'a str, String> {
+    pub fn string(&self, what: &str) -> Result<&'a str, String> {
         self.value.as_str().ok_or_else(|| self.expected(what))
     }
 
     /// Returns the value as an integer in `low..=high`.
-    pub(super) fn integer(&self, low: i128, high: i128) -> Result<i128, String> {
+    pub fn integer(&self, low: i128, high: i128) -> Result<i128, String> {
         let number = self.value.as_number().and_then(serde_json::Number::as_i128);
         number
             .filter(|number| (low..=high).contains(number))
@@ -108,7 +112,7 @@ impl<'a> Node<'a> {
     }
 
     /// Parses a duration such as `"1.5s"`, and returns it in nanoseconds.
-    pub(super) fn nanos(&self) -> Result<i128, String> {
+    pub fn nanos(&self) -> Result<i128, String> {
         const WHAT: &str = "a duration with a unit, such as \"2s\" or \"150ms\"";
 
         if let Some(nanos) = self.value.as_str().and_then(duration::parse_nanos) {

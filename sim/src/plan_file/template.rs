@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::read_file;
+use super::{parse_document, read_file};
 use crate::plan::Plan;
 
 /// A valid plan file, whose seed can be replaced.
@@ -26,8 +26,7 @@ impl Template {
         let text = read_file(path)?;
         let invalid = |why: String| format!("{} is not a valid plan: {why}", path.display());
         let plan = text.parse().map_err(invalid)?;
-        let json = text.strip_prefix('\u{feff}').unwrap_or(&text);
-        let document = serde_json::from_str(json).map_err(|why| invalid(why.to_string()))?;
+        let document = parse_document(&text).map_err(invalid)?;
         Ok(Self { path: path.to_owned(), document, plan })
     }
 

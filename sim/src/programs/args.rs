@@ -61,7 +61,7 @@ pub(crate) struct TestArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SERVERS)))]
     servers: Option<u32>,
     /// Range of seeds to run, from A up to but not including B
-    #[arg(long, value_name = "A..B", default_value = "0..20", value_parser = crate::swarm_command::parse_seeds)]
+    #[arg(long, value_name = "A..B", default_value = "0..20", value_parser = crate::seed_options::parse_seeds)]
     seeds: Range<u64>,
     /// Run only this seed
     #[arg(long, conflicts_with = "seeds", value_parser = clap::value_parser!(u64).range(..u64::MAX))]

@@ -55,6 +55,11 @@ impl OutsideWrite {
         Some(Self { scopes, has_sequel, start, end: Instant::NEVER })
     }
 
+    /// Returns a restore that may have replaced all keys between `start` and `end`.
+    pub(crate) fn restore(start: Instant, end: Instant) -> Self {
+        Self { scopes: vec![Scope::Prefix(Bytes::new())], has_sequel: false, start, end }
+    }
+
     /// Records the outcome. Returns `None` if the client was told that the write had no effect.
     pub(crate) fn ended(self, now: Instant, outcome: &Outcome) -> Option<Self> {
         match outcome {

@@ -1,0 +1,79 @@
+//! The options that select a swarm's seeds. `lictor-madsim` links to this file.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+
+/// The end of a range of seeds that was written as `A..`.
+pub(crate) const OPEN_END: u64 = u64::MAX;
+
+/// The seeds at which `--fresh` may start. Lower seeds are likely to have run before.
+const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
+
+/// Returns the seeds from a random one on, and prints the first.
+pub(crate) fn fresh_seeds() -> Range<u64> {
+    let random = RandomState::new().hash_one(SystemTime::now());
+    let first = FRESH_SEEDS.start + random % (FRESH_SEEDS.end - FRESH_SEEDS.start);
+    complain!("starting at seed {first}");
+    first..OPEN_END
+}
+
+pub(crate) fn parse_time_limit(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 10m")
+}
+
+/// One of several disjoint parts of a range of seeds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shard {
+    /// The shard's number, from 1 to `count`.
+    number: NonZeroU64,
+    pub(crate) count: NonZeroU64,
+}
+
+impl FromStr for Shard {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.split_once('/')
+            .and_then(|(number, count)| Some(Self { number: number.parse().ok()?, count: count.parse().ok()? }))
+            .filter(|shard| shard.number <= shard.count)
+            .ok_or("expected a shard in the form I/N with I from 1 to N, for example 2/8")
+    }
+}
+
+impl Shard {
+    /// Returns the part of `seeds` that starts at the shard's first seed. Fails if the shard has no seed.
+    pub(crate) fn range(self, seeds: &Range<u64>) -> Result<Range<u64>, String> {
+        let Self { number, count } = self;
+        let range = seeds.start.saturating_add(number.get() - 1)..seeds.end;
+        if range.is_empty() {
+            return Err(format!(
+                "shard {number}/{count} of the seeds {seeds:?} is empty: use more seeds or fewer shards"
+            ));
+        }
+        Ok(range)
+    }
+}
+
+pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let number = |text: &str| {
+        text.parse::<u64>().map_err(|_| format!("`{text}` is not a valid seed: expected a non-negative integer"))
+    };
+    let (from, to) = text.split_once("..").ok_or("expected a range of seeds in the form A..B, for example 0..2000")?;
+    let (from, to) = (number(from)?, number(to)?);
+    if from < to {
+        Ok(from..to)
+    } else {
+        Err(format!("the range {from}..{to} is empty: the end is exclusive and must be greater than the start"))
+    }
+}
+
+/// Like [`parse_seeds`], but also accepts `A..`.
+pub(crate) fn parse_open_seeds(text: &str) -> Result<Range<u64>, String> {
+    match text.split_once("..") {
+        Some((from, "")) => parse_seeds(&format!("{from}..{OPEN_END}")),
+        _ => parse_seeds(text),
+    }
+}
