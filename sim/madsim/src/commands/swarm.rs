@@ -1,0 +1,225 @@
+//! `lictor-madsim swarm`.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use lictor_sim::stats::span;
+use serde_json::{Value, json};
+
+use super::case::{Source, SourceArgs};
+use super::{INTERRUPTED, jobs, shrink};
+use crate::job::{self, Stopped};
+use crate::report::{OUTAGE, Report, Totals, count};
+use crate::seed_options::{OPEN_END, Shard, fresh_seeds, parse_open_seeds, parse_time_limit};
+
+/// The duration of a swarm without `--seeds` and `--for`.
+const DEFAULT_TIME: Duration = Duration::from_secs(30);
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Range of seeds to run, from A up to but not including B. `A..` has no end [default: 0..]
+    #[arg(long, value_name = "A..B", value_parser = parse_open_seeds)]
+    seeds: Option<Range<u64>>,
+    /// Start at a random seed instead of 0, and print the command that repeats the same seeds
+    #[arg(long, conflicts_with_all = ["seeds", "shard"])]
+    fresh: bool,
+    /// Start no new seed after this much real time, such as 30s or 10m [default without `--seeds`: 30s]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_time_limit)]
+    time_limit: Option<Duration>,
+    /// Run only shard I of N: every Nth seed, starting with the Ith. Shards 1/N to N/N together run each seed once
+    #[arg(long, value_name = "I/N", default_value = "1/1")]
+    shard: Shard,
+    /// Number of parallel runs [default: one per CPU]
+    #[arg(long)]
+    jobs: Option<usize>,
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Check determinism: run each seed in two processes, and compare the hashes of the traces
+    #[arg(long)]
+    check_determinism: bool,
+    /// Stop after this many failures
+    #[arg(long, default_value_t = 5)]
+    most_failures: usize,
+    /// Report the first failure without shrinking its plan (reducing it to a smaller plan that still fails)
+    #[arg(long)]
+    no_shrink: bool,
+    /// Write the shrunk plan of the first failure to this file [default: ./NAME-SEED.min.json]
+    #[arg(long, short, value_name = "FILE", conflicts_with = "no_shrink")]
+    output: Option<PathBuf>,
+    /// After the verdict, print counters of what the runs exercised, and how often each rule was checked
+    #[arg(long, short)]
+    verbose: bool,
+    /// Print the result as JSON on standard output, and all text on standard error
+    #[arg(long)]
+    json: bool,
+}
+
+/// The finished runs of a swarm.
+#[derive(Default)]
+struct Results {
+    runs: u64,
+    totals: Totals,
+    /// The longest outage of each run that had writes, with the run's seed.
+    outages: Vec<(Duration, u64)>,
+    failures: BTreeMap<u64, Report>,
+    /// The reason why the swarm has ended early.
+    stopped: Option<Stopped>,
+}
+
+impl Results {
+    fn add(&mut self, seed: u64, report: Report) {
+        self.runs += 1;
+        self.totals += &report.totals;
+        self.outages.extend(report.totals.longest_outage.map(|outage| (outage.length, seed)));
+        if report.failure.is_some() {
+            self.failures.insert(seed, report);
+        }
+    }
+
+    /// Returns the median outage, and the longest one with the lowest seed that had it.
+    fn outages(&self) -> Option<(Duration, (Duration, u64))> {
+        let mut lengths: Vec<Duration> = self.outages.iter().map(|(length, _)| *length).collect();
+        lengths.sort_unstable();
+        let worst = self.outages.iter().copied().max_by_key(|(length, seed)| (*length, Reverse(*seed)))?;
+        Some(((lengths[(lengths.len() - 1) / 2] + lengths[lengths.len() / 2]) / 2, worst))
+    }
+
+    fn to_json(&self, source: &Source) -> Value {
+        let describe = |(seed, report): (&u64, &Report)| {
+            report.failure.as_ref().map(|failure| source.case(Some(*seed)).failure_json(failure))
+        };
+        let mut fields = self.totals.to_json();
+        fields["name"] = json!(source.name());
+        fields["seeds"] = json!(self.runs);
+        fields["median_outage_seconds"] = json!(self.outages().map(|(median, _)| median.as_secs_f64()));
+        fields["worst_seed"] = json!(self.outages().map(|(_, (_, seed))| seed));
+        fields["failures"] = self.failures.iter().filter_map(describe).collect();
+        fields
+    }
+}
+
+pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
+    if let Some((output, plan)) = args.output.as_ref().zip(args.source.plan.as_ref())
+        && output.canonicalize().is_ok_and(|output| plan.canonicalize().is_ok_and(|plan| plan == output))
+    {
+        return Err(format!("--output would overwrite the plan {}: choose another file", plan.display()).into());
+    }
+    let source = args.source.load()?;
+    let seeds =
+        args.shard.range(&if args.fresh { fresh_seeds() } else { args.seeds.clone().unwrap_or(0..OPEN_END) })?;
+    let begin = Instant::now();
+    let results = run_seeds(args, &source, &seeds);
+    if let Some(Stopped::Error(why)) = results.stopped {
+        return Err(why.into());
+    }
+
+    let failed: Vec<String> = results.failures.keys().map(u64::to_string).collect();
+    let problem =
+        (!failed.is_empty()).then(|| format!("{} failed; failing seeds: {}", failed.len(), failed.join(", ")));
+    let (verdict, status) = match (&problem, &results.stopped) {
+        (Some(_), _) => ("failed", ExitCode::FAILURE),
+        (None, Some(_)) => ("interrupted", ExitCode::from(INTERRUPTED)),
+        (None, None) => ("passed", ExitCode::SUCCESS),
+    };
+    tell!(args.json, "{}", problem.as_deref().unwrap_or(verdict));
+    print_totals(args, &source, &results, seeds.start);
+    if args.verbose {
+        let speed = results.totals.simulated.as_secs_f64() / begin.elapsed().as_secs_f64();
+        tell!(args.json, "{}\nspeed       {speed:.0} simulated seconds per second", results.totals.counter_lines());
+    }
+    if args.json {
+        let problems: Vec<String> = problem.iter().map(|problem| format!("{}: {problem}", source.name())).collect();
+        say!("{:#}", json!({ "verdict": verdict, "problems": problems, "swarms": [results.to_json(&source)] }));
+    }
+    match report_failures(args, &source, &results) {
+        Ok(()) | Err(Stopped::Interrupted) => Ok(status),
+        Err(error) => Err(error),
+    }
+}
+
+/// Runs the seeds in ascending order, with a progress bar.
+fn run_seeds(args: &Args, source: &Source, seeds: &Range<u64>) -> Results {
+    let time_limit = args.time_limit.or(args.seeds.is_none().then_some(DEFAULT_TIME));
+    let style = ProgressStyle::with_template("{elapsed_precise} {pos} seeds").expect("the template should be valid");
+    let bar = ProgressBar::no_length().with_style(style);
+    let run = if args.check_determinism { job::run_twice } else { job::run };
+    let begin = Instant::now();
+    let shared = Mutex::new((seeds.clone().step_by(args.shard.count.get() as usize), Results::default()));
+    let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+
+    let next_seed = || {
+        let (remaining, results) = &mut *lock();
+        let seed = remaining.next()?;
+        let is_late = seed != seeds.start && time_limit.is_some_and(|limit| begin.elapsed() >= limit);
+        (!is_late && results.stopped.is_none() && results.failures.len() < args.most_failures.max(1)).then_some(seed)
+    };
+    let work = || {
+        while let Some(seed) = next_seed() {
+            match run(&source.case(Some(seed)).plan, &source.configs, 0) {
+                Ok(report) => {
+                    if let Some(failure) = &report.failure {
+                        bar.suspend(|| complain!("seed {seed} failed, found by {}: {}", failure.rule, failure.message));
+                    }
+                    bar.inc(1);
+                    lock().1.add(seed, report);
+                }
+                Err(stopped) => lock().1.stopped = Some(stopped),
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..jobs(args.jobs) {
+            scope.spawn(work);
+        }
+    });
+    bar.finish_and_clear();
+    shared.into_inner().unwrap_or_else(PoisonError::into_inner).1
+}
+
+fn print_totals(args: &Args, source: &Source, results: &Results, first: u64) {
+    let step = args.shard.count.get();
+    let seeds = first..first + results.runs.saturating_sub(1) * step + 1;
+    let steps = if step > 1 { format!(" in steps of {step}") } else { String::new() };
+    complain!("{}: {} ({seeds:?}{steps}), {}", source.name(), count(results.runs, "seed"), results.totals.amounts());
+    if source.is_file() {
+        complain!("clients: {}", results.totals.losses());
+        if let Some((median, (worst, seed))) = results.outages() {
+            complain!("outage:  {OUTAGE}: median {}, worst {} (seed {seed})", span(median), span(worst));
+            complain!("worst:   {} -v", source.case(Some(seed)).command("run"));
+        }
+        if results.totals.skipped_faults > 0 {
+            complain!("skipped: {}; `run -v` gives the reasons", count(results.totals.skipped_faults, "fault"));
+        }
+    }
+    if args.fresh {
+        let check = if args.check_determinism { " --check-determinism" } else { "" };
+        complain!("repeat:  lictor-madsim swarm {} --seeds {seeds:?}{check}", source.options());
+    }
+}
+
+/// Prints one report per broken rule, and shrinks the first failure.
+fn report_failures(args: &Args, source: &Source, results: &Results) -> Result<(), Stopped> {
+    let mut reported = BTreeSet::new();
+    for (seed, report) in &results.failures {
+        let (case, Some(failure)) = (source.case(Some(*seed)), &report.failure) else { continue };
+        if !reported.insert(&failure.rule) {
+            complain!("also:    seed {seed} breaks {}: {} -v", failure.rule, case.command("run"));
+            continue;
+        }
+        case.print_failure(report);
+        if reported.len() == 1 && !args.no_shrink && results.stopped.is_none() {
+            let (jobs, output) = (jobs(args.jobs), args.output.as_deref());
+            let options = shrink::Options { jobs, time_limit: shrink::DEFAULT_TIME, output, is_json: args.json };
+            let (smallest, report) = shrink::shrink(&case, report.clone(), &options)?;
+            smallest.print_failure(&report);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Draws a plan from a seed.
+
+use std::time::Duration;
+
+use lictor_sim::fault::Target;
+use lictor_sim::fault::network::Cut;
+
+use super::file::DEFAULT_RECOVERY;
+use super::{Driver, Fault, Kind, Plan, Scenario, Workload};
+use crate::random::Random;
+
+impl Plan {
+    /// Draws a plan. Without `client_agents`, the seed decides their number too.
+    pub(crate) fn draw(seed: u64, scenario: Scenario, client_agents: Option<usize>) -> Self {
+        let random = &mut Random::new(seed, "plan");
+        let is_drawn =
+            |workload: &Workload| scenario.name != "mixed" || *workload == Workload::Keys || random.one_in(2);
+        let mut plan = Self {
+            workloads: scenario.workloads().iter().copied().filter(is_drawn).collect(),
+            seed,
+            servers: random.pick(&[1, 3, 3, 3, 3, 5]),
+            client_agents: client_agents.unwrap_or(random.pick(&[0, 1, 1, 2])),
+            raft_multiplier: Some(random.pick(&[2, 5, 5])),
+            clients: random.within(2..=4),
+            keys: random.within(1..=4),
+            duration: Duration::from_secs(random.within(20..=60) as u64),
+            recovery: DEFAULT_RECOVERY,
+            max_outage: None,
+            driver: draw_driver(random),
+            faults: Vec::new(),
+        };
+        plan.driver.acl |= scenario.has_acl;
+        plan.draw_faults(&mut Random::new(seed, "faults"));
+        plan
+    }
+
+    /// Half of the plans get only routine operations, under which every request must succeed.
+    fn draw_faults(&mut self, random: &mut Random) {
+        let is_routine = random.one_in(2);
+        let longest_gap = random.pick(&[4_000, 10_000, 20_000]);
+        let mut at = random.millis(0..=3_000);
+        while at < self.duration {
+            let (kind, length) = if is_routine || random.one_in(4) {
+                self.draw_routine(random)
+            } else {
+                let longest = random.pick(&[500, 3_000, 12_000]);
+                (self.draw_disturbance(random), random.millis(50..=longest))
+            };
+            self.faults.push(Fault { at, length, kind });
+            at += random.millis(if is_routine { 2_000 } else { 50 }..=longest_gap);
+        }
+    }
+
+    fn draw_target(&self, random: &mut Random) -> Target {
+        let host = Target::Host(random.below(self.agents()));
+        if random.one_in(3) { Target::Leader } else { host }
+    }
+
+    fn draw_routine(&self, random: &mut Random) -> (Kind, Duration) {
+        let target = self.draw_target(random);
+        match random.below(6) {
+            0..3 => (Kind::GracefulRestart(target), random.millis(10..=500)),
+            3..5 => (Kind::Reload(target), Duration::ZERO),
+            _ => (Kind::ShortIo(target), random.millis(1_000..=10_000)),
+        }
+    }
+
+    fn draw_disturbance(&self, random: &mut Random) -> Kind {
+        let target = self.draw_target(random);
+        let side = (0..random.within(1..=(self.agents() - 1).max(1))).collect();
+        match random.below(if self.agents() > 1 { 12 } else { 7 }) {
+            0 => Kind::Crash(target),
+            1 => Kind::PowerCut(target),
+            2 | 3 => Kind::PowerLoss,
+            4 => Kind::Pause(target),
+            5 => Kind::FullDisk(target),
+            6 => Kind::Stop(target),
+            7 => Kind::Weather(random.pick(&[10_000, 50_000, 200_000])),
+            8 | 9 => Kind::Partition(Cut::Alone(target)),
+            10 => Kind::Partition(random.pick(&[Cut::Mute(target), Cut::Deaf(target)])),
+            _ => Kind::Partition(if random.one_in(2) { Cut::Halves(side) } else { Cut::OneWay(side) }),
+        }
+    }
+}
+
+fn draw_driver(random: &mut Random) -> Driver {
+    Driver {
+        acl: random.one_in(2),
+        gossip_key: random.one_in(2),
+        tls: random.one_in(3),
+        https: random.one_in(3),
+        files: random.one_in(3),
+        open_files: random.pick(&[384, 384, 512, 4_096]),
+        memory_mib: random.pick(&[128, 128, 256, 4_096]),
+        latency_us: random.pick(&[200, 1_000, 5_000]),
+        window_kib: random.pick(&[16, 64, 256]),
+        sync_us: random.pick(&[500, 2_000, 10_000]),
+        stall_ppm: random.pick(&[0, 20_000, 100_000]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn seeds_draw_every_fault_and_workload() {
+        let plans: Vec<Plan> = (0..100).map(|seed| Plan::draw(seed, Scenario::MIXED, None)).collect();
+        let faults: BTreeSet<&str> = plans.iter().flat_map(|plan| &plan.faults).map(|fault| fault.kind.key()).collect();
+        let workloads: BTreeSet<&Workload> = plans.iter().flat_map(|plan| &plan.workloads).collect();
+        assert_eq!((faults.len(), workloads.len()), (12, Workload::ALL.len()), "{faults:?} {workloads:?}");
+    }
+}

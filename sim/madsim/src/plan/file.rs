@@ -1,0 +1,190 @@
+//! Reads and writes plans. `lictor-sim` parses the fields and faults that both programs have.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use lictor_core::duration;
+use lictor_sim::shared::{Node, read_document};
+use serde::Deserialize as _;
+use serde_json::{Map, Value, json};
+
+use super::fault::read_duration;
+use super::{Driver, Fault, MAX_CLIENT_AGENTS, Plan, Scenario, Workload};
+
+/// The fields that `lictor-sim` reads for this program.
+const SHARED_FIELDS: [&str; 9] =
+    ["seed", "servers", "client_agents", "raft_multiplier", "clients", "keys", "duration", "recovery", "max_outage"];
+
+/// The fields that this program reads itself.
+const OWN_FIELDS: [&str; 5] = ["comment", "scenario", "workloads", "driver", "faults"];
+
+/// The maximum number of key clients. More would use up the connections of an agent with few open files.
+const MAX_CLIENTS: usize = 8;
+
+/// How long the fault phase continues after the last fault, if the plan sets no duration.
+const MARGIN: Duration = Duration::from_secs(2);
+
+pub(super) const DEFAULT_RECOVERY: Duration = Duration::from_secs(2);
+
+impl Plan {
+    /// Reads a plan file. The error names the file, and the place in it.
+    pub(crate) fn load(path: &Path) -> Result<Self, String> {
+        Self::from_json(&read_document(path)?).map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
+    }
+
+    pub(crate) fn from_json(document: &Value) -> Result<Self, String> {
+        let root = Node::root(document);
+        let outline = read_outline(&root)?;
+        let scenario = match root.get("scenario") {
+            Some(node) => node.string("the name of a scenario")?.parse().map_err(|why: String| node.error(why))?,
+            None => "kv".parse::<Scenario>()?,
+        };
+        let mut driver = root.get("driver").map(|node| read_driver(&node)).transpose()?.unwrap_or_default();
+        driver.acl |= scenario.has_acl;
+        let workloads = match root.get("workloads") {
+            Some(node) => BTreeSet::<Workload>::deserialize(node.value).map_err(|why| node.error(why))?,
+            None => scenario.workloads().iter().copied().collect(),
+        };
+        let time =
+            |key| root.get(key).filter(|node| !node.value.is_null()).map(|node| read_duration(&node)).transpose();
+
+        let mut plan = Self {
+            seed: outline.seed,
+            servers: outline.servers(),
+            client_agents: outline.hosts.len() - outline.servers(),
+            raft_multiplier: root.get("raft_multiplier").map(|_| outline.raft_multiplier),
+            clients: outline.clients.len(),
+            keys: outline.keys,
+            duration: Duration::from_millis(outline.fault_ms),
+            recovery: time("recovery")?.unwrap_or(DEFAULT_RECOVERY),
+            max_outage: time("max_outage")?,
+            workloads,
+            driver,
+            faults: Vec::new(),
+        };
+        let has_duration = root.get("duration").is_some();
+        for entry in root.get("faults").map(|list| list.items("a list of faults")).transpose()?.unwrap_or_default() {
+            let fault = Fault::read(&entry, &outline)?;
+            if !has_duration {
+                plan.duration = plan.duration.max(fault.at + fault.length + MARGIN);
+            } else if fault.at >= plan.duration {
+                let (at, end) = (duration::format(fault.at), duration::format(plan.duration));
+                return Err(entry.error(format!(
+                    "the fault can never fire: it starts at {at}, but all faults end at {end}. Start it earlier, or \
+                     increase `duration`"
+                )));
+            }
+            plan.faults.push(fault);
+        }
+        plan.faults.sort_by_key(|fault| fault.at);
+        Ok(plan)
+    }
+
+    /// Returns the plan's fields besides the faults, in their order in a file.
+    fn fields(&self) -> Vec<(&'static str, Value)> {
+        let mut fields = vec![
+            ("seed", json!(self.seed)),
+            ("servers", json!(self.servers)),
+            ("client_agents", json!(self.client_agents)),
+            ("raft_multiplier", json!(self.raft_multiplier)),
+            ("clients", json!(self.clients)),
+            ("keys", json!(self.keys)),
+            ("duration", json!(duration::format(self.duration))),
+            ("recovery", json!(duration::format(self.recovery))),
+            ("max_outage", json!(self.max_outage.map(duration::format))),
+            ("workloads", json!(self.workloads)),
+            ("driver", json!(self.driver)),
+        ];
+        fields.retain(|(_, value)| !value.is_null());
+        fields
+    }
+
+    /// Returns the text of a plan file, with one line per field and per fault.
+    pub(crate) fn to_text(&self) -> String {
+        let fields: String = self.fields().iter().map(|(key, value)| format!("  \"{key}\": {value},\n")).collect();
+        let faults: Vec<String> = self.faults.iter().map(|fault| format!("\n    {fault}")).collect();
+        format!("{{\n{fields}  \"faults\": [{}\n  ]\n}}\n", faults.join(","))
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        serde_json::from_str(&self.to_text()).expect("a plan's text should be JSON")
+    }
+}
+
+/// Refuses the fields that this program lacks, and lets `lictor-sim` read the shared ones.
+fn read_outline(root: &Node<'_>) -> Result<lictor_sim::Plan, String> {
+    let mut shared = Map::new();
+    for (key, node) in root.fields()? {
+        if SHARED_FIELDS.contains(&key) {
+            shared.insert(key.to_owned(), node.value.clone());
+        } else if !OWN_FIELDS.contains(&key) {
+            let unknown = root.unknown_key(key, &[&SHARED_FIELDS[..], &OWN_FIELDS].concat());
+            return Err(format!("{unknown} (lictor-madsim has only some of the fields of lictor-sim)"));
+        }
+    }
+    for (key, most) in [("clients", MAX_CLIENTS), ("client_agents", MAX_CLIENT_AGENTS)] {
+        root.get(key).map(|node| node.integer(0, most as i128)).transpose()?;
+    }
+    Value::Object(shared).to_string().parse()
+}
+
+fn read_driver(node: &Node<'_>) -> Result<Driver, String> {
+    const RANGES: [(&str, i128, i128); 6] = [
+        ("open_files", 384, 1 << 20),
+        ("memory_mib", 128, 1 << 20),
+        ("latency_us", 1, 10_000),
+        ("window_kib", 16, 4_096),
+        ("sync_us", 1, 50_000),
+        ("stall_ppm", 0, 200_000),
+    ];
+    node.fields()?;
+    for (key, low, high) in RANGES {
+        node.get(key).map(|field| field.integer(low, high)).transpose()?;
+    }
+    Driver::deserialize(node.value).map_err(|why| node.error(why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(plan: &Value) -> String {
+        Plan::from_json(plan).unwrap_err()
+    }
+
+    #[test]
+    fn drawn_plan_reads_back_unchanged() {
+        for seed in 0..200 {
+            let plan = Plan::draw(seed, Scenario::MIXED, None);
+            assert_eq!(Plan::from_json(&plan.to_json()).as_ref(), Ok(&plan), "{}", plan.to_text());
+        }
+    }
+
+    #[test]
+    fn missing_fields_and_faults_are_refused_by_name() {
+        for (plan, expected) in [
+            (json!({ "datacenters": 2 }), "unknown key `datacenters`"),
+            (json!({ "scenario": "wan" }), "no scenario \"wan\""),
+            (json!({ "faults": [{ "drift": "leader" }] }), "faults[0]: lictor-madsim lacks the fault `drift`"),
+            (json!({ "faults": [{ "wipe": "n1" }] }), "lacks the fault `wipe`"),
+            (json!({ "faults": [{ "weather": { "duplicate": "5%" } }] }), "lacks the field `duplicate` of `weather`"),
+            (json!({ "faults": [{ "crash": "n1" }, { "stop": "n4" }] }), "faults[1].stop: there is no host `n4`"),
+            (json!({ "faults": [{ "reload": "n1", "for": "1s" }] }), "unknown key `for`"),
+            (json!({ "duration": "5s", "faults": [{ "at": "5s", "stop": "n1" }] }), "can never fire"),
+            (json!({ "driver": { "open_files": 10 } }), "driver.open_files: expected an integer from 384"),
+            (json!({ "driver": { "htps": true } }), "unknown field `htps`"),
+            (json!({ "workloads": ["exec"] }), "unknown variant `exec`"),
+            (json!({ "clients": [{ "host": "n1" }] }), "clients: expected an integer"),
+        ] {
+            assert!(refusal(&plan).contains(expected), "{}", refusal(&plan));
+        }
+    }
+
+    #[test]
+    fn default_duration_covers_the_faults_as_in_the_other_simulator() {
+        let document = json!({ "faults": [{ "at": "20s", "isolate": "leader", "for": "3s" }] });
+        let other: lictor_sim::Plan = document.to_string().parse().unwrap();
+        assert_eq!(Plan::from_json(&document).unwrap().duration, Duration::from_millis(other.fault_ms));
+    }
+}

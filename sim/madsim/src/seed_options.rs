@@ -1,0 +1,1 @@
+../../src/seed_options.rs

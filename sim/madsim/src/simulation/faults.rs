@@ -1,0 +1,221 @@
+//! Injects a plan's faults. Faults may overlap, and a short one never ends a longer one.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lictor_machine::net;
+use lictor_machine::time::{elapsed, sleep};
+use lictor_sim::fault::Target;
+use lictor_sim::fault::network::Cut;
+
+use super::agent::Agent;
+use super::run::Run;
+use super::{operator, settings};
+use crate::plan::{Fault, Kind};
+use crate::random::Random;
+
+/// The signals of `systemctl restart`, `systemctl stop` and `systemctl reload`.
+const RESTART: i32 = 40;
+const STOP: i32 = libc::SIGTERM;
+const RELOAD: i32 = libc::SIGHUP;
+
+/// How long an agent may take to exit after a signal. This covers the timeout of a leave.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The longest time that a restarting agent may be down without disturbing its clients.
+const ROUTINE_DOWNTIME: Duration = Duration::from_secs(1);
+
+/// The share of reads and writes that `short_io` cuts short, in parts per million.
+const SHORT_IO_PPM: u32 = 300_000;
+
+const POLL: Duration = Duration::from_millis(5);
+
+/// Waits for the start of the plan's fault with this number, and keeps the fault up until its end.
+pub(super) async fn inject(run: Rc<Run>, number: usize) {
+    let fault = &run.plan.faults[number];
+    let random = &mut Random::new(run.plan.seed, &format!("fault {}", fault.at.as_millis()));
+    sleep(fault.at).await;
+    let agent = match fault.kind.target() {
+        Some(target) => Some(resolve(&run, target, &fault.kind, random).await),
+        None => None,
+    };
+
+    let name = agent.map_or("", |agent| &agent.name);
+    if let Some(obstacle) = agent.and_then(|agent| obstacle(&fault.kind, agent)) {
+        run.recorder.note(name, format_args!("fault {fault} is skipped, because {obstacle}"));
+        return run.recorder.update(|totals| totals.skipped_faults += 1);
+    }
+    run.recorder.note(name, format_args!("fault {fault}"));
+    run.recorder.update(|totals| totals.faults += 1);
+    run.recorder.count(format_args!("fault {}", fault.kind.key()));
+
+    let length = fault.length.min(run.plan.duration - fault.at);
+    match agent {
+        Some(agent) if !matches!(fault.kind, Kind::Partition(_)) => hit_agent(&run, fault, agent, length).await,
+        _ => hit_cluster(&run, fault, agent, length, random).await,
+    }
+}
+
+/// Returns the reason why a fault cannot affect an agent now, if there is one.
+fn obstacle(kind: &Kind, agent: &Agent) -> Option<&'static str> {
+    let needs_signal = matches!(kind, Kind::GracefulRestart(_) | Kind::Stop(_) | Kind::Reload(_));
+    let needs_process = needs_signal || matches!(kind, Kind::Crash(_) | Kind::PowerCut(_) | Kind::Pause(_));
+    if needs_process && !agent.host.is_running() {
+        Some("the agent is down")
+    } else if needs_signal && (agent.outages.is_active() || !agent.host.is_ready()) {
+        Some("the agent is starting, reloading or stopping")
+    } else {
+        (needs_signal && agent.pauses.is_active()).then_some("the agent is paused")
+    }
+}
+
+/// Returns the agent that `target` names now. A role prefers the agents that the fault can affect.
+async fn resolve<'a>(run: &'a Rc<Run>, target: Target, kind: &Kind, random: &mut Random) -> &'a Agent {
+    let leader = match target {
+        Target::Host(number) => return &run.agents[number],
+        Target::Leader | Target::Follower => operator::find_leader(run).await,
+    };
+    let has_role = |agent: &&Agent| match (target, leader) {
+        (Target::Leader, Some(leader)) => agent.number == leader,
+        (Target::Leader, None) => agent.is_server,
+        _ => Some(agent.number) != leader || run.agents.len() == 1,
+    };
+    let all: Vec<&Agent> = run.agents.iter().filter(has_role).collect();
+    let affected: Vec<&Agent> = all.iter().copied().filter(|agent| obstacle(kind, agent).is_none()).collect();
+    random.pick(if affected.is_empty() { &all } else { &affected })
+}
+
+async fn hit_agent(run: &Run, fault: &Fault, agent: &Agent, length: Duration) {
+    let host = agent.host;
+    match fault.kind {
+        Kind::Reload(_) => reload(run, agent),
+        Kind::GracefulRestart(_) => restart(run, agent, length).await,
+        Kind::ShortIo(_) => {
+            let spell = agent.short_io.begin();
+            host.set_short_io(SHORT_IO_PPM);
+            sleep(length).await;
+            drop(spell);
+            host.set_short_io(if agent.short_io.is_active() { SHORT_IO_PPM } else { 0 });
+        }
+        _ => {
+            let _disturbance = run.calm.disturb();
+            disturb_agent(run, &fault.kind, agent, length).await;
+        }
+    }
+}
+
+async fn disturb_agent(run: &Run, kind: &Kind, agent: &Agent, length: Duration) {
+    let host = agent.host;
+    match kind {
+        Kind::Crash(_) => keep_down(agent, async { host.kill() }, length).await,
+        Kind::PowerCut(_) => keep_down(agent, async { host.power_off() }, length).await,
+        Kind::Stop(_) => keep_down(agent, end_by_signal(run, agent, STOP), length).await,
+        Kind::Pause(_) => {
+            let spell = agent.pauses.begin();
+            host.set_paused(true);
+            sleep(length).await;
+            drop(spell);
+            host.set_paused(agent.pauses.is_active());
+        }
+        Kind::FullDisk(_) => {
+            let spell = agent.full_disks.begin();
+            host.set_disk_full(true);
+            sleep(length).await;
+            drop(spell);
+            host.set_disk_full(agent.full_disks.is_active());
+        }
+        other => unreachable!("`{}` should not be a disturbance of one agent", other.key()),
+    }
+}
+
+async fn hit_cluster(run: &Run, fault: &Fault, target: Option<&Agent>, length: Duration, random: &mut Random) {
+    let _disturbance = run.calm.disturb();
+    match &fault.kind {
+        Kind::PowerLoss => {
+            let mut downtime = || random.millis(0..=length.as_millis() as usize);
+            join_all(run.agents.iter().map(|agent| keep_down(agent, async { agent.host.power_off() }, downtime())))
+                .await;
+        }
+        Kind::Weather(loss_ppm) => {
+            run.change_losses(|losses| losses.push(*loss_ppm));
+            sleep(length).await;
+            run.change_losses(|losses| {
+                losses.remove(losses.iter().position(|loss| loss == loss_ppm).expect("the loss should be listed"));
+            });
+        }
+        Kind::Partition(cut) => {
+            let pairs = run.agents.iter().flat_map(|from| run.agents.iter().map(move |to| (from, to)));
+            let is_cut = |(from, to): &(&Agent, &Agent)| from.number != to.number && blocks(run, cut, target, from, to);
+            let links: Vec<_> = pairs.filter(is_cut).collect();
+            links.iter().for_each(|(from, to)| net::cut(from.host, to.host));
+            sleep(length).await;
+            links.iter().for_each(|(from, to)| net::mend(from.host, to.host));
+        }
+        other => unreachable!("`{}` should have a target", other.key()),
+    }
+}
+
+/// Returns whether a partition drops the packets from one agent to another. `target` is the agent that it names.
+fn blocks(run: &Run, cut: &Cut, target: Option<&Agent>, from: &Agent, to: &Agent) -> bool {
+    let count = run.agents.len();
+    let is_hit = |agent: &Agent| match cut {
+        Cut::Halves(side) | Cut::OneWay(side) => side.contains(&agent.number),
+        _ => target.is_some_and(|target| target.number == agent.number),
+    };
+    match cut {
+        Cut::Halves(_) | Cut::Alone(_) => is_hit(from) != is_hit(to),
+        Cut::OneWay(_) | Cut::Mute(_) => is_hit(from) && !is_hit(to),
+        Cut::Deaf(_) => is_hit(to),
+        Cut::Bridge(bridge) => {
+            let is_low = |agent: &Agent| agent.number - usize::from(agent.number > *bridge) < (count - 1) / 2;
+            from.number != *bridge && to.number != *bridge && is_low(from) != is_low(to)
+        }
+        Cut::Ring => ![1, count - 1].contains(&from.number.abs_diff(to.number)),
+        Cut::Clients => run.plan.servers > 1 && (is_hit(from) && !to.is_server || is_hit(to) && !from.is_server),
+    }
+}
+
+/// Ends an agent with `end`, and starts it after `downtime`, unless another fault still keeps it down.
+async fn keep_down(agent: &Agent, end: impl Future<Output = ()>, downtime: Duration) {
+    let spell = agent.outages.begin();
+    end.await;
+    sleep(downtime).await;
+    drop(spell);
+    if !agent.outages.is_active() {
+        agent.start();
+    }
+}
+
+/// Sends a signal, and checks that the agent exits in time.
+async fn end_by_signal(run: &Run, agent: &Agent, signal: i32) {
+    agent.host.signal(signal);
+    let mut waited = Duration::ZERO;
+    while agent.host.is_running() && waited < EXIT_TIMEOUT {
+        sleep(POLL).await;
+        waited += if agent.pauses.is_active() { Duration::ZERO } else { POLL };
+    }
+    run.require("agent/stops", !agent.host.is_running(), || {
+        format!("{} still runs {EXIT_TIMEOUT:?} after signal {signal}", agent.name)
+    });
+}
+
+async fn restart(run: &Run, agent: &Agent, downtime: Duration) {
+    let keeps_quorum = !agent.is_server || run.plan.servers >= 3;
+    let _unrest = if keeps_quorum && downtime <= ROUTINE_DOWNTIME { run.calm.operate() } else { run.calm.disturb() };
+    let _restart = agent.restarts.begin();
+    keep_down(agent, end_by_signal(run, agent, RESTART), downtime).await;
+    while agent.host.is_running() && !agent.host.is_ready() && !agent.outages.is_active() {
+        sleep(POLL).await;
+    }
+}
+
+/// Adds or removes `recursors`, which changes the limit on HTTP connections, and reloads the agent.
+fn reload(run: &Run, agent: &Agent) {
+    agent.has_recursors.set(!agent.has_recursors.get());
+    if agent.has_recursors.get() {
+        agent.limit_lowered_at.set(Some(elapsed()));
+    }
+    settings::write_own_file(run, agent).expect("the run's directory should be writable");
+    agent.host.signal(RELOAD);
+}

@@ -1,0 +1,3 @@
+//! Gives the stand-in for `tracing` a crate of its own, which a copy's manifest can rename.
+
+pub use lictor_machine::stand_ins::tracing::*;
