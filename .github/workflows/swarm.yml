@@ -31,7 +31,7 @@ jobs:
         with:
           name: failures-full-attempt-${{ github.run_attempt }}
           path: |
-            target/failure*
+            target/*failure*
             target/ci/*.log
 
   swarm:
@@ -45,7 +45,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup update stable
-      - name: Build the simulator, and run seeds for an hour, three quarters of it in `mixed`
+      - name: Build both simulators, and run seeds for an hour
         timeout-minutes: 120
         env:
           SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
@@ -56,7 +56,7 @@ jobs:
       - name: Save the plan of each failing seed
         if: failure()
         run: |
-          awk '/^scenario [^ ]+$/ { scenario = $2 } /^seed [0-9]+ failed, / { print scenario, $2 }' target/swarm.log |
+          awk '/^lictor-madsim$/ { exit } /^scenario [^ ]+$/ { scenario = $2 } /^seed [0-9]+ failed, / { print scenario, $2 }' target/swarm.log |
             while read -r scenario seed; do
               target/debug/lictor-sim plan --scenario "$scenario" --seed "$seed" >"target/failure-$scenario-$seed.json"
             done
