@@ -105,8 +105,10 @@ fn invalid_input_exits_with_2_and_names_the_cause() {
     workspace.write("plain.json", json!({ "servers": 1 }));
     workspace.write("syntax.hcl", "ui = true\nencrypt = hunter2");
     workspace.write("value.hcl", "log_level = \"loud\"");
+    workspace.write("port.json", json!({ "service": { "name": "web", "port": "hunter2" } }));
     for (args, expected) in [
-        (&["--plan", "drift.json"][..], "lacks the fault `drift`"),
+        (&["--plan", "plain.json", "--config", "port.json"][..], "decoding 'port.json': 1 error(s) decoding: * 'Port'"),
+        (&["--plan", "drift.json"], "lacks the fault `drift`"),
         (&["--plan", "plain.json", "--config", "missing.hcl"], "cannot read missing.hcl"),
         (&["--plan", "plain.json", "--config", "syntax.hcl"], "syntax.hcl has a syntax error in line 2"),
         (&["--plan", "plain.json", "--config", "value.hcl"], "Invalid log level: LOUD"),
@@ -168,7 +170,8 @@ fn users_configuration_runs_without_its_secrets_paths_and_programs() {
     assert_eq!(fs::read_dir(workspace.0.path().join("real")).unwrap().count(), 0);
     for line in [
         "redirected into the run's directory: audit.sink.file.path, backup.directory, data_dir, log_file, pid_file",
-        "left out, because child processes are not simulated: service.check, watches",
+        "left out, because child processes are not simulated: each service.check with `args`, watches",
+        "a pass says nothing about yours",
         "replaced by the simulation's secrets: acl.tokens, encrypt, service.token",
     ] {
         assert!(err.contains(line), "{err}");

@@ -14,7 +14,7 @@ const LAST_EVENTS: usize = 12;
 /// The options that select the plans, besides their seeds.
 #[derive(Debug, clap::Args)]
 pub(super) struct SourceArgs {
-    /// Plan file in JSON (see docs/reference/madsim.md)
+    /// Plan file in JSON (see docs/reference/madsim.md). It replaces --scenario, --agents and --acl
     #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "agents", "acl"])]
     pub(super) plan: Option<PathBuf>,
     /// Scenario to use: kv, locks or mixed [default: mixed]

@@ -92,13 +92,23 @@ impl Fault {
         if let Some((key, kind)) = OWN.into_iter().find(|(key, _)| entry.get(key).is_some()) {
             return Self::read_own(entry, key, kind, hosts);
         }
+        let all = [&SHARED[..], &OWN.map(|(key, _)| key)].concat().join(", ");
         let lacks = |key: &str| {
-            let all: Vec<&str> = SHARED.into_iter().chain(OWN.map(|(key, _)| key)).collect();
-            entry.error(format!("lictor-madsim lacks the fault `{key}`: use lictor-sim, or one of {}", all.join(", ")))
+            let key: String = key.escape_debug().take(40).collect();
+            entry.error(format!("lictor-madsim lacks the fault `{key}`: it has {all}, and lictor-sim has more"))
         };
         // Some faults need a workload of `lictor-sim`, which its parser would recommend.
         if let Some(kind) = kinds().find(|kind| !SHARED.contains(&kind.key) && entry.get(kind.key).is_some()) {
             return Err(lacks(kind.key));
+        }
+
+        // That parser would suggest faults that this program lacks.
+        if !SHARED.iter().any(|key| entry.get(key).is_some()) && entry.get("fault").is_none() {
+            let is_common = |key: &&str| ["at", "at_ms", "for", "comment"].contains(key);
+            let unknown = entry.fields()?.into_iter().map(|(key, _)| key).find(|key| !is_common(key));
+            return Err(
+                unknown.map_or_else(|| entry.error(format!("the entry names no fault: add one of {all}")), lacks)
+            );
         }
 
         let scheduled = read_fault(entry, hosts)?;

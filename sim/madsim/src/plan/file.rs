@@ -168,6 +168,8 @@ mod tests {
             (json!({ "scenario": "wan" }), "no scenario \"wan\""),
             (json!({ "faults": [{ "drift": "leader" }] }), "faults[0]: lictor-madsim lacks the fault `drift`"),
             (json!({ "faults": [{ "wipe": "n1" }] }), "lacks the fault `wipe`"),
+            (json!({ "faults": [{ "at": "1s", "clock": "n1" }] }), "lacks the fault `clock`: it has crash, "),
+            (json!({ "faults": [{ "at": "1s" }] }), "names no fault: add one of crash, "),
             (json!({ "faults": [{ "weather": { "duplicate": "5%" } }] }), "lacks the field `duplicate` of `weather`"),
             (json!({ "faults": [{ "crash": "n1" }, { "stop": "n4" }] }), "faults[1].stop: there is no host `n4`"),
             (json!({ "faults": [{ "reload": "n1", "for": "1s" }] }), "unknown key `for`"),

@@ -154,7 +154,8 @@ pub(super) async fn supervise(run: Rc<Run>) {
 fn handle_exit(run: &Run, agent: &Agent) {
     let (name, last_words) = (&agent.name, run.recorder.last_words(agent.host));
     if agent.started_at.get() < PAUSE && !run.configs.is_empty() {
-        run.recorder.refuse(format!("{name} does not start with this configuration: {last_words}"));
+        let message = super::settings::with_original_names(run, agent, last_words.trim_start_matches("==> "));
+        run.recorder.refuse(format!("{name} does not start with this configuration: {message}"));
     }
     // An agent needs some disk space to start.
     if !agent.full_disks.has_held_since(agent.started_at.get()) || !last_words.contains("No space left") {

@@ -29,7 +29,7 @@ pub(super) struct Recorder {
     origin: Cell<Option<Duration>>,
     /// The events, with their times since the start of the run.
     events: RefCell<VecDeque<Event>>,
-    /// The last line that each agent has printed.
+    /// The last message that each agent has printed.
     last_lines: RefCell<BTreeMap<Host, String>>,
     totals: RefCell<Totals>,
     /// The start of the first write since the last successful one.
@@ -135,7 +135,8 @@ impl Recorder {
 
     /// Ends the run, which has broken `rule`.
     pub(super) fn fail(&self, rule: &str, message: String) -> ! {
-        let failure = Failure { seconds: self.plan_time().as_secs_f64(), rule: rule.to_owned(), message };
+        let time = elapsed() - self.origin.get().unwrap_or_default();
+        let failure = Failure { seconds: time.as_secs_f64(), rule: rule.to_owned(), message };
         self.finish(Report { failure: Some(failure), ..Report::default() })
     }
 
@@ -144,7 +145,7 @@ impl Recorder {
         self.finish(Report { refusal: Some(why), ..Report::default() })
     }
 
-    /// Returns the last line that an agent has printed.
+    /// Returns the last message that an agent has printed.
     pub(super) fn last_words(&self, host: Host) -> String {
         self.last_lines.borrow().get(&host).cloned().unwrap_or_else(|| "it printed nothing".to_owned())
     }
@@ -173,7 +174,12 @@ impl Observer for Recorder {
         let text = text.map_or_else(|| line.trim().to_owned(), |(_, rest)| format!("[{rest}"));
         if !text.is_empty() {
             self.note(&host.to_string(), &text);
-            self.last_lines.borrow_mut().insert(host, text);
+            let mut last_lines = self.last_lines.borrow_mut();
+            match last_lines.get_mut(&host) {
+                // Some errors continue with a list.
+                Some(message) if text.starts_with("* ") => *message = format!("{message} {text}"),
+                _ => drop(last_lines.insert(host, text)),
+            }
         }
     }
 

@@ -35,6 +35,18 @@ pub(super) fn user_files<'a>(run: &'a Run, agent: &Agent) -> &'a [ConfigFile] {
     if agent.is_server { &run.configs.servers } else { &run.configs.client_agents }
 }
 
+/// Returns the path of a user's file in a host's directory.
+fn copy_of(number: usize, file: &ConfigFile) -> String {
+    format!("{}/{number:04}-{}.json", layout::CONFIG_DIRECTORY, file.name)
+}
+
+/// Replaces the paths of copies in an agent's message with the names of the user's files.
+pub(super) fn with_original_names(run: &Run, agent: &Agent, message: &str) -> String {
+    user_files(run, agent).iter().enumerate().fold(message.to_owned(), |message, (number, file)| {
+        message.replace(&format!("{}/{}", agent.name, copy_of(number, file)), &file.name)
+    })
+}
+
 /// Writes all files that an agent needs for its first start.
 pub(super) fn install(run: &Run, agent: &Agent, authority: &Authority) -> io::Result<()> {
     let root = agent.host.directory();
@@ -47,7 +59,7 @@ pub(super) fn install(run: &Run, agent: &Agent, authority: &Authority) -> io::Re
     }
     for (number, file) in user_files(run, agent).iter().enumerate() {
         let text = file.json.replace(HOST_DIRECTORY, &agent.name);
-        fs::write(root.join(layout::CONFIG_DIRECTORY).join(format!("{number:04}-{}.json", file.name)), text)?;
+        fs::write(root.join(copy_of(number, file)), text)?;
     }
     write_own_file(run, agent)
 }

@@ -79,6 +79,14 @@ impl UserConfigs {
                 lines.push(format!("{option}: {change}: {}", Vec::from_iter(names).join(", ")));
             }
         }
+        if configs.features.acl {
+            lines.push(
+                "note: all agents get the simulation's own tokens, so a pass says nothing about yours".to_owned(),
+            );
+        }
+        if !lines.is_empty() {
+            lines.push("note: the settings above are not checked; `lictor validate` checks them".to_owned());
+        }
         Ok((configs, lines))
     }
 
@@ -147,12 +155,14 @@ impl Rewriter {
     /// Returns the value that the simulation uses for the setting `name`, or `None` to remove the setting.
     fn rewrite(&mut self, tree: Tree, name: &str) -> Option<Tree> {
         self.remember(&tree, name);
-        let (change, replacement) = match rules::action(name, &tree) {
+        let label = name.escape_debug().to_string();
+        let (change, label, replacement) = match rules::action(name, &tree) {
             Action::Keep => return Some(self.rewrite_children(tree, name)),
-            Action::Remove(change) => (change, None),
-            Action::Replace(change, text) => (change, Some(Tree::Text(text))),
+            Action::Remove(change) => (change, label, None),
+            Action::RemoveCheck(change, field) => (change, format!("each {label} with `{field}`"), None),
+            Action::Replace(change, text) => (change, label, Some(Tree::Text(text))),
         };
-        self.changes.entry(change).or_default().insert(name.escape_debug().to_string());
+        self.changes.entry(change).or_default().insert(label);
         replacement
     }
 

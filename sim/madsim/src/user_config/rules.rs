@@ -65,6 +65,8 @@ pub(super) enum Action {
     Keep,
     /// Removes the setting, for this reason. The simulation's own file may set it instead.
     Remove(&'static str),
+    /// Removes a check for this reason, because it has this field.
+    RemoveCheck(&'static str, &'static str),
     /// Replaces the value with a text, for this reason.
     Replace(&'static str, String),
 }
@@ -87,12 +89,10 @@ pub(super) fn action(name: &str, value: &Tree) -> Action {
 
 fn check_action(check: &Tree) -> Action {
     let Tree::Fields(fields) = check else { return Action::Keep };
-    let has = |keys: &[&str]| fields.iter().any(|(key, _)| keys.contains(&key.to_ascii_lowercase().as_str()));
-    match () {
-        () if has(&PROGRAM_CHECKS) => Action::Remove(NO_PROCESSES),
-        () if has(&OTHER_CHECKS) => Action::Remove(NO_SERVER),
-        () => Action::Keep,
-    }
+    let programs = PROGRAM_CHECKS.into_iter().map(|field| (NO_PROCESSES, field));
+    let mut unsimulated = programs.chain(OTHER_CHECKS.map(|field| (NO_SERVER, field)));
+    let found = unsimulated.find(|(_, field)| fields.iter().any(|(key, _)| key.eq_ignore_ascii_case(field)));
+    found.map_or(Action::Keep, |(reason, field)| Action::RemoveCheck(reason, field))
 }
 
 fn check_field_action(key: &str, value: &Tree) -> Action {
