@@ -1,6 +1,7 @@
 //! Tests of `lictor-madsim` through its command line.
 #![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 
+use std::fmt::Display;
 use std::fs;
 use std::process::{Command, Output};
 
@@ -22,7 +23,7 @@ impl Workspace {
         Self(directory)
     }
 
-    fn write(&self, name: &str, text: impl ToString) {
+    fn write(&self, name: &str, text: impl Display) {
         fs::write(self.0.path().join(name), text.to_string()).unwrap();
     }
 

@@ -50,7 +50,7 @@ struct CommandLine {
 }
 
 impl Agent {
-    pub(super) fn new(number: usize, plan: &Plan) -> Self {
+    pub(super) fn create(number: usize, plan: &Plan) -> Self {
         let name = format!("n{}", number + 1);
         let hardware = Hardware {
             open_files: plan.driver.open_files,

@@ -59,7 +59,7 @@ impl Run {
 
         let authority = Authority::new();
         let run = Self {
-            agents: (0..plan.agents()).map(|number| Agent::new(number, &plan)).collect(),
+            agents: (0..plan.agents()).map(|number| Agent::create(number, &plan)).collect(),
             connector: plan.driver.https.then(|| authority.connector()),
             plan,
             configs,
