@@ -150,7 +150,9 @@ impl World {
     }
 
     fn handle_syn(&mut self, id: SocketId, pause: Duration) {
-        let (from, local, peer) = (self.socket(id).host, self.socket(id).local, self.stream(id).peer);
+        let from = self.socket(id).host;
+        let local = self.socket(id).local;
+        let peer = self.stream(id).peer;
         let Some(to) = self.host_at(from, peer).filter(|to| self.exchanges(from, *to)) else {
             let next = if pause >= MAX_SYN_PAUSE { Step::Fail(libc::ETIMEDOUT) } else { Step::Syn(pause * 2) };
             return self.step_at(time::elapsed() + pause, id, next);
@@ -232,11 +234,14 @@ impl World {
 
     /// Passes a segment to the socket `id`. Returns `false` if its host answers with a reset.
     fn receive(&mut self, id: SocketId, segment: Segment) -> bool {
-        let is_open = self.network.sockets.get(&id).is_some_and(|socket| socket.references > 0);
-        let Some(stream) = self.find_stream(id).filter(|stream| is_open && stream.error.is_none()) else {
+        let is_closed = self.network.sockets.get(&id).is_some_and(|socket| socket.references == 0);
+        let Some(stream) = self.find_stream(id).filter(|stream| stream.error.is_none()) else {
             return matches!(segment, Segment::Fin | Segment::Reset);
         };
         match segment {
+            // A closed socket refuses only data. It still acknowledges probes while it sends its last segments.
+            Segment::Data(_) if is_closed => return false,
+            Segment::Fin | Segment::Reset if is_closed => {}
             Segment::Data(bytes) => stream.inbox.push_back(bytes),
             Segment::Fin => stream.has_received_fin = true,
             Segment::Reset => self.fail(id, libc::ECONNRESET),
