@@ -215,13 +215,17 @@ where
     client.begin_draining();
     let mut grace = if client.has_requested() { IDLE_GRACE } else { FIRST_REQUEST_GRACE };
     loop {
+        // A response that began before the drain lacks `Connection: close`, so the idle time must follow its end.
+        let was_busy = client.activity.phase() == admission::Phase::Busy;
         if let Ok(ended) = timeout(grace, serving.as_mut()).await {
             return ended;
         }
         if client.is_streaming() {
             return Ok(());
         }
-        close_if_idle(serving.as_mut());
+        if !was_busy {
+            close_if_idle(serving.as_mut());
+        }
         // The request in progress may still turn into a stream.
         grace = IDLE_GRACE;
     }

@@ -24,7 +24,10 @@ use client::{Client, Server};
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Error, Read, ReadMeta, Reply, Request, Response};
 use lictor_core::id::Index;
+use lictor_http::Hooks;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 /// A mock backend that returns the same entry for every call.
 async fn one_entry(_: Call) -> Reply {
@@ -269,6 +272,42 @@ async fn response_that_is_ready_when_draining_begins_ends_its_connection() {
     let answer = client.read().await.expect("an answer");
     assert_eq!((answer.status, answer.header("connection")), (200, Some("close")));
     assert!(client.read().await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn response_that_began_before_draining_is_followed_by_the_idle_time() {
+    const REQUEST: &[u8] = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n";
+    const VALUE_BYTES: usize = 300 << 10;
+    async fn large_entry(call: Call) -> Reply {
+        let Ok(Response::KvEntries(mut read)) = one_entry(call).await else { unreachable!() };
+        Arc::make_mut(&mut read.value[0]).value = vec![0; VALUE_BYTES].into();
+        Ok(Response::KvEntries(read))
+    }
+
+    // The client reads the response during the drain's first 100 ms, or after them.
+    for (read_after_ms, asks_again) in [(90, true), (500, true), (500, false)] {
+        let (listener, connector) = lictor_http::within_process();
+        let options = lictor_http::Options::default();
+        let mut server = lictor_http::Server::start(vec![listener], &options, Hooks::default(), large_entry);
+        let mut stream = BufReader::new(connector.connect().await.unwrap());
+        stream.write_all(REQUEST).await.unwrap();
+        stream.read_until(0, &mut Vec::new()).await.unwrap();
+
+        let client = async {
+            sleep(Duration::from_millis(read_after_ms)).await;
+            stream.read_exact(&mut vec![0; VALUE_BYTES - 1]).await.unwrap();
+            let idle_since = Instant::now();
+            sleep(Duration::from_millis(90)).await;
+            if asks_again {
+                stream.write_all(REQUEST).await.unwrap();
+            }
+            let mut rest = String::new();
+            stream.read_to_string(&mut rest).await.unwrap();
+            assert_eq!(rest.contains("Connection: close"), asks_again);
+            assert!(idle_since.elapsed() <= Duration::from_millis(210), "the connection delays the restart");
+        };
+        tokio::join!(server.drain(Duration::from_secs(3)), client);
+    }
 }
 
 #[tokio::test]
