@@ -62,7 +62,8 @@ pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
         text.parse::<u64>().map_err(|_| format!("`{text}` is not a valid seed: expected a non-negative integer"))
     };
     let (from, to) = text.split_once("..").ok_or("expected a range of seeds in the form A..B, for example 0..2000")?;
-    let (from, to) = (number(from)?, number(to)?);
+    let from = number(from)?;
+    let to = number(to)?;
     if from < to {
         Ok(from..to)
     } else {

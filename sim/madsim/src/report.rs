@@ -99,7 +99,8 @@ impl Totals {
 
     /// Describes the failed requests and the lost locks.
     pub(crate) fn losses(&self) -> String {
-        let (failed, all) = (HumanCount(self.failed_requests), count(self.requests, "request"));
+        let failed = HumanCount(self.failed_requests);
+        let all = count(self.requests, "request");
         format!("{failed} of {all} failed, {} lost", count(self.lost_locks, "lock"))
     }
 

@@ -85,8 +85,8 @@ fn renamed(dependency: &str) -> String {
 #[test]
 fn copied_manifests_match_their_originals() {
     for (name, original) in COPIES {
-        let (path, expected) =
-            (folder().join("copies").join(name).join("Cargo.toml"), manifest_of_copy(name, original));
+        let path = folder().join("copies").join(name).join("Cargo.toml");
+        let expected = manifest_of_copy(name, original);
         if std::env::var_os("LICTOR_WRITE").is_some() {
             fs::write(&path, &expected).unwrap();
         }

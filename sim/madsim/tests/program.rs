@@ -41,7 +41,8 @@ impl Workspace {
     /// Runs the program, checks its exit status, and returns its standard output and standard error.
     fn run(&self, args: &[&str], status: i32) -> (String, String) {
         let output = self.execute(PROGRAM, args);
-        let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+        let out = String::from_utf8(output.stdout).unwrap();
+        let err = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(status), "{out}{err}");
         (out, err)
     }

@@ -1,7 +1,6 @@
 //! Tests of the import on a directory in memory.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use serde_json::{Value, json};
 
@@ -11,19 +10,6 @@ use crate::id::PeerId;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Directory(BTreeMap<FileName, Vec<u8>>);
-
-impl Files for Directory {
-    type Error = Infallible;
-
-    fn names(&mut self) -> Result<Vec<FileName>, Infallible> {
-        Ok(self.0.keys().cloned().collect())
-    }
-
-    fn read(&mut self, name: &str, take: &mut dyn FnMut(&[u8])) -> Result<(), Infallible> {
-        take(&self.0[name]);
-        Ok(())
-    }
-}
 
 impl Directory {
     fn with(mut self, name: &str, content: impl Display) -> Self {
@@ -49,7 +35,7 @@ impl Directory {
     }
 
     fn start(&mut self, config: &Config) -> Result<Takeover, Refusal> {
-        Takeover::plan(self, config).inspect(|takeover| self.apply(&takeover.ops))
+        Takeover::plan(&mut self.0, config).inspect(|takeover| self.apply(&takeover.ops))
     }
 }
 

@@ -9,21 +9,22 @@ use crate::id::{Index, Term};
 use crate::raft::HardState;
 use crate::time::Instant;
 
-#[derive(Clone, Default)]
-struct Disk(BTreeMap<String, Vec<u8>>);
-
-impl Files for Disk {
+/// A directory in memory, for all tests of this crate.
+impl Files for BTreeMap<FileName, Vec<u8>> {
     type Error = Infallible;
 
     fn names(&mut self) -> Result<Vec<FileName>, Infallible> {
-        Ok(self.0.keys().cloned().collect())
+        Ok(self.keys().cloned().collect())
     }
 
     fn read(&mut self, name: &str, take: &mut dyn FnMut(&[u8])) -> Result<(), Infallible> {
-        take(&self.0[name]);
+        take(&self[name]);
         Ok(())
     }
 }
+
+#[derive(Clone, Default)]
+struct Disk(BTreeMap<String, Vec<u8>>);
 
 impl Disk {
     fn apply(&mut self, ops: &[FileOp]) {
@@ -45,7 +46,7 @@ impl Disk {
     }
 
     fn restart(&mut self) -> Result<Recovered, Failure<Infallible>> {
-        let recovered = recover(self)?;
+        let recovered = recover(&mut self.0)?;
         self.apply(&recovered.repairs);
         Ok(recovered)
     }
@@ -136,7 +137,7 @@ fn remainder_is_set_aside_and_the_server_must_rejoin() {
     disk.0.insert("agent/services/web".into(), vec![2]);
     for _ in 0..2 {
         disk.0.remove(&last_segment(&disk));
-        let recovered = set_log_aside(&mut disk).unwrap();
+        let recovered = set_log_aside(&mut disk.0).unwrap();
         assert!(recovered.must_rejoin && recovered.log.entries.is_empty());
         assert_eq!(recovered.files.keys().collect::<Vec<_>>(), ["agent/services/web"]);
         disk.apply(&recovered.repairs);
@@ -227,18 +228,18 @@ fn operator_can_continue_from_the_remainder_of_the_log() {
     // Case 1: the server refused to start, and still has its old ID.
     let mut refused = disk.clone();
     write_peers_json(&mut refused, old);
-    assert!(recover_server(&mut refused, new).is_err(), "peers.json names another server");
-    let recovered = recover_server(&mut refused, old).expect("the operator's override allows recovery");
+    assert!(recover_server(&mut refused.0, new).is_err(), "peers.json names another server");
+    let recovered = recover_server(&mut refused.0, old).expect("the operator's override allows recovery");
     assert_eq!((recovered.log.last(), recovered.forced.unwrap().voters().collect()), (last, vec![old]));
 
     // Case 2: the server set its log aside and has a new ID. The repairs may be interrupted at any point.
-    let count = set_log_aside(&mut disk).unwrap().repairs.len();
+    let count = set_log_aside(&mut disk.0).unwrap().repairs.len();
     for (first, second) in (0..=count).flat_map(|first| [(first, 0), (first, 3), (first, 99)]) {
         let mut disk = disk.clone();
-        let repairs = set_log_aside(&mut disk).unwrap().repairs;
+        let repairs = set_log_aside(&mut disk.0).unwrap().repairs;
         disk.apply(&repairs[..first]);
-        if recover(&mut disk).is_err() {
-            let repairs = set_log_aside(&mut disk).unwrap().repairs;
+        if recover(&mut disk.0).is_err() {
+            let repairs = set_log_aside(&mut disk.0).unwrap().repairs;
             disk.apply(&repairs);
         }
         let info = String::from_utf8(disk.0["raft/lost-info"].clone()).unwrap();
@@ -247,9 +248,9 @@ fn operator_can_continue_from_the_remainder_of_the_log() {
         // The agent preallocates a segment for a new log.
         disk.0.insert(segment_name(1), vec![0; 4096]);
         write_peers_json(&mut disk, new);
-        let repairs = recover_server(&mut disk, new).unwrap().repairs;
+        let repairs = recover_server(&mut disk.0, new).unwrap().repairs;
         disk.apply(&repairs[..second.min(repairs.len())]);
-        let recovered = recover_server(&mut disk, new).unwrap();
+        let recovered = recover_server(&mut disk.0, new).unwrap();
         assert_eq!(recovered.log.last(), last);
         assert!(recovered.log.hard_state.term > Term(1000), "recovery skips terms that other leaders may have used");
         assert_eq!(recovered.forced.unwrap().voters().collect::<Vec<_>>(), [new]);
@@ -261,17 +262,17 @@ fn operator_can_continue_from_the_remainder_of_the_log() {
 fn server_without_a_log_ignores_peers_json() {
     let (mut disk, _) = disk(true);
     zero_end(&mut disk, 60);
-    let repairs = set_log_aside(&mut disk).unwrap().repairs;
+    let repairs = set_log_aside(&mut disk.0).unwrap().repairs;
     disk.apply(&repairs);
     write_peers_json(&mut disk, PeerId::numbered(2));
-    let recovered = recover_server(&mut disk, PeerId::numbered(9)).unwrap();
+    let recovered = recover_server(&mut disk.0, PeerId::numbered(9)).unwrap();
     assert!(recovered.forced.is_none() && recovered.must_rejoin, "a server without a log must rejoin");
     assert!(recovered.warnings[0].contains("has lost its log"), "{:?}", recovered.warnings);
     disk.apply(&recovered.repairs);
     assert!(!disk.0.contains_key(PEERS));
     // A bare address cannot be resolved, because the IDs of the old members were lost with the log.
     disk.0.insert(PEERS.to_owned(), br#"["10.1.0.1:8300"]"#.to_vec());
-    let refusal = recover_server(&mut disk, PeerId::numbered(9)).unwrap_err().to_string();
+    let refusal = recover_server(&mut disk.0, PeerId::numbered(9)).unwrap_err().to_string();
     assert!(refusal.contains("use the format with IDs"), "{refusal}");
 }
 

@@ -215,7 +215,8 @@ fn report_failures(args: &Args, source: &Source, results: &Results) -> Result<()
         }
         case.print_failure(report);
         if reported.len() == 1 && !args.no_shrink && results.stopped.is_none() {
-            let (jobs, output) = (jobs(args.jobs), args.output.as_deref());
+            let jobs = jobs(args.jobs);
+            let output = args.output.as_deref();
             let options = shrink::Options { jobs, time_limit: shrink::DEFAULT_TIME, output, is_json: args.json };
             let (smallest, report) = shrink::shrink(&case, report.clone(), &options)?;
             smallest.print_failure(&report);

@@ -112,7 +112,8 @@ impl Fault {
         }
 
         let scheduled = read_fault(entry, hosts)?;
-        let (key, json) = (scheduled.fault.plan_key(), scheduled.fault.to_json());
+        let key = scheduled.fault.plan_key();
+        let json = scheduled.fault.to_json();
         let shared = Shared::deserialize(&json).map_err(|_| lacks(key))?;
         let settings = json.as_object().and_then(|fault| fault.values().next()).unwrap_or(&Value::Null);
         let is_set = |(name, _, default): &(&str, &str, u64)| settings.get(name).is_some_and(|value| value != default);

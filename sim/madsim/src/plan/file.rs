@@ -69,7 +69,8 @@ impl Plan {
             if !has_duration {
                 plan.duration = plan.duration.max(fault.at + fault.length + MARGIN);
             } else if fault.at >= plan.duration {
-                let (at, end) = (duration::format(fault.at), duration::format(plan.duration));
+                let at = duration::format(fault.at);
+                let end = duration::format(plan.duration);
                 return Err(entry.error(format!(
                     "the fault can never fire: it starts at {at}, but all faults end at {end}. Start it earlier, or \
                      increase `duration`"

@@ -97,7 +97,8 @@ impl Client {
         if run.calm.has_lasted_since(attempt.start) {
             let failure = result.as_ref().err().filter(|failure| !attempt.excuses(failure, &run, agent, request));
             run.require("http/served", failure.is_none(), || {
-                let (name, failure) = (&agent.name, failure.expect("the request has failed"));
+                let name = &agent.name;
+                let failure = failure.expect("the request has failed");
                 format!("no fault was in progress, but {name} answered `{request}` with {failure}")
             });
         }

@@ -153,7 +153,8 @@ pub(super) async fn connect(run: &Run, agent: &Agent) -> io::Result<TcpStream> {
 
 impl Connection {
     pub(super) async fn open(run: &Run, agent: &Agent) -> io::Result<Self> {
-        let (opened_at, host) = (elapsed(), IpAddr::from(agent.host.ip()));
+        let opened_at = elapsed();
+        let host = IpAddr::from(agent.host.ip());
         let plain = connect(run, agent).await?;
         SockRef::from(&plain).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
         let stream: Box<dyn Stream> = match &run.connector {
@@ -175,7 +176,8 @@ impl Connection {
 
     pub(super) async fn send(&mut self, request: &Request) -> io::Result<()> {
         let Request { token, body, .. } = request;
-        let (host, length) = (self.host, body.len());
+        let host = self.host;
+        let length = body.len();
         let head = format!(
             "{request} HTTP/1.1\r\nHost: {host}\r\nX-Consul-Token: {token}\r\nContent-Length: {length}\r\n\r\n"
         );

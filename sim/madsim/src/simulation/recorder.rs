@@ -121,7 +121,10 @@ impl Recorder {
             }
         });
         if let Some(bound) = self.max_outage.filter(|bound| length > *bound) {
-            let (from, to, length, bound) = (start.as_secs_f64(), now.as_secs_f64(), span(length), span(bound));
+            let from = start.as_secs_f64();
+            let to = now.as_secs_f64();
+            let length = span(length);
+            let bound = span(bound);
             let text =
                 format!("no write succeeded for {length}, from {from:.3} s to {to:.3} s, but `max_outage` is {bound}");
             self.fail("plan/max-outage", text);

@@ -25,7 +25,8 @@ pub(super) async fn beat() {
 /// Waits on a real thread until the simulation has sent its report, or is stuck.
 pub(super) fn wait_for_report(reports: &Receiver<Report>) -> Report {
     let processor_seconds = || clock_gettime(ClockId::ProcessCPUTime).tv_sec;
-    let (mut beats, mut since) = (0, processor_seconds());
+    let mut beats = 0;
+    let mut since = processor_seconds();
     loop {
         if let Ok(report) = reports.recv_timeout(Duration::from_secs(1)) {
             return report;

@@ -1,7 +1,6 @@
 //! Tests that the activation of each protocol version marks the log, and that nothing marks it earlier.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use super::driver::{Driver, config};
 use crate::api::Response;
@@ -10,28 +9,15 @@ use crate::disk::file::FileName;
 use crate::disk::wal;
 use crate::io::Input;
 use crate::protocol::Protocol;
-use crate::recovery::{self, Files, Recovered};
+use crate::recovery::{self, Recovered};
 
 /// The files of a cluster's only server.
 #[derive(Clone, Default)]
 struct Disk(BTreeMap<FileName, Vec<u8>>);
 
-impl Files for Disk {
-    type Error = Infallible;
-
-    fn names(&mut self) -> Result<Vec<FileName>, Infallible> {
-        Ok(self.0.keys().cloned().collect())
-    }
-
-    fn read(&mut self, name: &str, take: &mut dyn FnMut(&[u8])) -> Result<(), Infallible> {
-        take(&self.0[name]);
-        Ok(())
-    }
-}
-
 impl Disk {
     fn recover(&mut self) -> Recovered {
-        recovery::recover(self).unwrap()
+        recovery::recover(&mut self.0).unwrap()
     }
 
     /// Runs the server with `max_protocol` set to `protocol`, and writes a key.

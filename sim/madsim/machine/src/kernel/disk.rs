@@ -82,7 +82,8 @@ impl Disk {
             }
         }
 
-        let (survives, is_torn) = (rng.one_in(2), rng.one_in(2));
+        let survives = rng.one_in(2);
+        let is_torn = rng.one_in(2);
         for logged in log.iter().filter(|_| survives) {
             if rng.one_in(2) {
                 logged.change.repeat(|| !is_torn || rng.one_in(2))?;
@@ -118,7 +119,8 @@ impl Change {
     fn repeat(&self, mut keeps_sector: impl FnMut() -> bool) -> io::Result<()> {
         match self {
             Self::Write { file, offset, new, .. } => {
-                let (mut at, mut rest) = (*offset, &new[..]);
+                let mut at = *offset;
+                let mut rest = &new[..];
                 while !rest.is_empty() {
                     let (sector, later) = rest.split_at(rest.len().min((SECTOR_BYTES - at % SECTOR_BYTES) as usize));
                     if keeps_sector() {

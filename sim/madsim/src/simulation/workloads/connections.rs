@@ -42,7 +42,8 @@ pub(super) async fn leak(run: Rc<Run>, mut random: Random) {
             keep_a_few(&run, agent, random.millis(1_000..=10_000)).await;
             continue;
         }
-        let (end, longest_pause) = (elapsed() + random.millis(5_000..=25_000), random.pick(&[40, 100]));
+        let end = elapsed() + random.millis(5_000..=25_000);
+        let longest_pause = random.pick(&[40, 100]);
         let mut leaked = VecDeque::new();
         while elapsed() < end && !run.is_over() {
             if let Ok(Ok(connection)) = timeout(PATIENCE, open_and_forget(&run, agent, &mut random)).await {
@@ -97,7 +98,8 @@ pub(super) async fn hoard(run: Rc<Run>, mut random: Random) {
         if run.is_over() {
             return;
         }
-        let (agent, start) = (&run.agents[any_agent(&run, &mut random)], elapsed());
+        let agent = &run.agents[any_agent(&run, &mut random)];
+        let start = elapsed();
         let Ok(current) = Client::new(&run).probe(agent, &Request::get(UNCHANGING), PATIENCE).await else { continue };
         let _spell = agent.hoarders.begin();
         agent.hoarded_since.set(start);

@@ -35,7 +35,8 @@ async fn compete(mut client: Client, holders: Holders, mut random: Random) {
     let create = Request::put_json("/v1/session/create", &json!({ "TTL": "10s", "LockDelay": "1s" }));
     while !run.is_over() {
         sleep(random.millis(100..=2_000)).await;
-        let (agent, start) = (any_agent(&run, &mut random), elapsed());
+        let agent = any_agent(&run, &mut random);
+        let start = elapsed();
         let Ok(created) = client.call(agent, &create).await else { continue };
         let session = created.json()["ID"].as_str().unwrap_or_default().to_owned();
 

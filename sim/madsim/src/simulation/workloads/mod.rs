@@ -39,7 +39,8 @@ pub(super) fn initial_data(run: &Run) -> Vec<Request> {
 
 /// Starts the plan's workloads on their hosts. The future completes when all have finished.
 pub(super) fn start(run: &Rc<Run>) -> impl Future<Output = ()> + use<> {
-    let (mut clients, mut abusers) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut abusers = Vec::new();
     for workload in &run.plan.workloads {
         let random = &mut Random::new(run.plan.seed, &workload.name());
         let mut one = |work: fn(Rc<Run>, Random) -> Task| vec![work(Rc::clone(run), random.fork())];

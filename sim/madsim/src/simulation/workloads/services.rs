@@ -71,7 +71,8 @@ pub(super) async fn deploy(run: Rc<Run>, mut random: Random) {
     let mut client = Client::new(&run);
     let tcp_check = json!({ "TCP": APPLICATION.to_string(), "Interval": "2s" });
     for name in (0..).map(|number| format!("app-{number}")).take_while(|_| !run.is_over()) {
-        let (agent, start) = (&run.agents[any_agent(&run, &mut random)], elapsed());
+        let agent = &run.agents[any_agent(&run, &mut random)];
+        let start = elapsed();
         client.insist(agent.number, &registration(&name, &[http_check(&name, "1s"), tcp_check.clone()])).await;
         expect_in_dns(&run, &name, true, start, &mut random).await;
 
@@ -114,7 +115,8 @@ async fn deregister(client: &mut Client, agent: &Agent, service: &str) {
 async fn expect_in_dns(run: &Run, service: &str, is_healthy: bool, start: Duration, random: &mut Random) {
     let deadline = elapsed() + FOLLOWS_WITHIN;
     let last_answer = loop {
-        let (agent, uses_tcp) = (&run.agents[any_agent(run, random)], random.one_in(3));
+        let agent = &run.agents[any_agent(run, random)];
+        let uses_tcp = random.one_in(3);
         let answer =
             timeout(DNS_TIMEOUT, is_listed(agent, service, uses_tcp)).await.unwrap_or_else(|late| Err(late.into()));
         run.recorder.count(if answer.is_ok() { "DNS answers" } else { "DNS failures" });

@@ -28,7 +28,8 @@ pub(super) async fn back_up(run: Rc<Run>, mut random: Random) {
         if run.is_over() {
             return;
         }
-        let (agent, start) = (any_agent(&run, &mut random), elapsed());
+        let agent = any_agent(&run, &mut random);
+        let start = elapsed();
         let request = Request::get(ROUTE).by_operator().large();
         // A restart cuts a download off, like any stream.
         let saved = client.probe(&run.agents[agent], &request, Duration::from_secs(30)).await;

@@ -74,7 +74,8 @@ async fn mirror(client: Client, home: usize, mut random: Random) {
         let agent = &run.agents[if random.one_in(4) { any_agent(&run, &mut random) } else { home }];
         let asked_at = elapsed();
         let Err(error) = mirror.follow(agent.number).await else { return };
-        let (has_opened, start) = (mirror.open_at.is_some(), mirror.open_at.take().unwrap_or(asked_at));
+        let has_opened = mirror.open_at.is_some();
+        let start = mirror.open_at.take().unwrap_or(asked_at);
         run.recorder.note(&agent.name, format_args!("a change stream has ended: {error}"));
 
         let may_be_refused = agent.slow_readers.has_held_since(start) || agent.is_overbooked_since(start);
@@ -105,7 +106,8 @@ impl Mirror {
         let mut connection = timeout(SILENCE, open).await??;
         self.open_at = Some(previous_at);
 
-        let (mut text, mut parts) = (BytesMut::new(), Vec::new());
+        let mut text = BytesMut::new();
+        let mut parts = Vec::new();
         loop {
             let part = timeout(SILENCE, connection.read_part()).await??;
             let part = part.ok_or_else(|| io::Error::other("the agent has ended the response"))?;
@@ -131,7 +133,8 @@ impl Mirror {
         if event.r#type != "part" {
             parts.clear();
         }
-        let (is_complete, index) = (!event.more, event.index);
+        let is_complete = !event.more;
+        let index = event.index;
         parts.push(event);
         if !is_complete {
             return;

@@ -217,7 +217,8 @@ impl World {
 
     /// Adds a listener or a UDP socket to the host of the running process.
     fn bind(&mut self, protocol: Protocol, address: SocketAddr) -> io::Result<SocketId> {
-        let (host, local) = (self.own_host(), self.local_address(address)?);
+        let host = self.own_host();
+        let local = self.local_address(address)?;
         if self.network.receiver(host, protocol, local).is_some() {
             return Err(error(libc::EADDRINUSE));
         }
