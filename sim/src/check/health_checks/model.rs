@@ -113,7 +113,7 @@ impl Model {
         let status = match is_failure {
             false if streak >= options.success_before_passing => status,
             true if streak >= options.failures_before_critical => CRITICAL,
-            true if (1..=streak).contains(&options.failures_before_warning) => WARNING,
+            true if (1..=streak).contains(&options.failures_before_warning) && self.status != CRITICAL => WARNING,
             _ => return Ok(()),
         };
         self.set_status(status, now);

@@ -5,7 +5,8 @@
 //!
 //! Each later run starts one interval after the previous run ended, so runs of a check never overlap. The number of
 //! concurrent runs is limited. Other checks wait for a free slot, in the order in which they became due. Some slots are
-//! reserved for checks whose last run was quick, so that hanging targets cannot delay them.
+//! reserved for checks whose last run was quick, so that hanging targets cannot delay them. A check whose last
+//! run took a few seconds may borrow half of those, so that one timeout does not queue it behind runs that take minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,20 @@ const RESULT_GRACE: Duration = Duration::from_secs(5);
 /// The duration below which a run counts as quick.
 const QUICK_RUN: Duration = Duration::from_secs(1);
 
+/// The duration below which a run that is not quick counts as brief.
+const BRIEF_RUN: Duration = Duration::from_secs(5);
+
 /// One in this many slots is reserved for quick checks.
 const RESERVED_ONE_IN: usize = 8;
+
+/// How long a check's last run took.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pace {
+    Quick,
+    Brief,
+    /// Also the pace of a check that has not run yet.
+    Slow,
+}
 
 /// A scheduled event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,14 +59,14 @@ pub(super) enum Due {
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     deadlines: Deadlines<Due>,
-    /// The quick checks that are waiting for a free slot, ordered by the time at which they became due.
-    ready_quick: Deadlines<String>,
-    /// The other checks that are waiting for a free slot, in the same order.
-    ready_slow: Deadlines<String>,
-    /// The IDs of the checks whose last run was quick.
-    quick: BTreeSet<String>,
-    /// The runs in progress that may not use a reserved slot.
-    slow_runs: BTreeSet<CheckRunId>,
+    /// For each [`Pace`], the checks that are waiting for a free slot, ordered by the time at which they became due.
+    ready: [Deadlines<String>; 3],
+    /// The pace of each check that has run.
+    paces: BTreeMap<String, Pace>,
+    /// The runs in progress that are not quick, and use an unreserved slot.
+    unreserved_runs: BTreeSet<CheckRunId>,
+    /// The runs in progress that have borrowed a reserved slot.
+    borrowing_runs: BTreeSet<CheckRunId>,
     /// The check ID of each run in progress.
     running: BTreeMap<CheckRunId, String>,
     /// The runs in progress, keyed by check ID. This map is the inverse of `running`.
@@ -90,16 +103,19 @@ impl Schedule {
 
     /// Queues a check to run as soon as a slot is free.
     pub(super) fn ready(&mut self, check: String, now: Instant) {
-        let queue = if self.quick.contains(&check) { &mut self.ready_quick } else { &mut self.ready_slow };
-        queue.set(check, now);
+        let pace = self.paces.get(&check).copied().unwrap_or(Pace::Slow);
+        self.ready[pace as usize].set(check, now);
     }
 
-    /// Records how long a check's latest run took.
-    pub(super) fn note_duration(&mut self, check: &str, duration: Duration) {
-        if duration >= QUICK_RUN {
-            self.quick.remove(check);
-        } else if !self.quick.contains(check) {
-            self.quick.insert(check.to_owned());
+    /// Records how long a check's latest run took. A run that has timed out is never quick, however short its timeout.
+    pub(super) fn note_duration(&mut self, check: &str, duration: Duration, has_timed_out: bool) {
+        let pace = match duration {
+            _ if duration >= BRIEF_RUN => Pace::Slow,
+            _ if duration >= QUICK_RUN || has_timed_out => Pace::Brief,
+            _ => Pace::Quick,
+        };
+        if self.paces.get(check) != Some(&pace) {
+            self.paces.insert(check.to_owned(), pace);
         }
     }
 
@@ -108,14 +124,20 @@ impl Schedule {
         if self.running.len() >= limit {
             return None;
         }
-        let has_slow_slot = self.slow_runs.len() < limit - limit / RESERVED_ONE_IN;
-        let next_slow = self.ready_slow.next().filter(|_| has_slow_slot);
-        let is_slow = next_slow.is_some_and(|slow| self.ready_quick.next().is_none_or(|quick| slow < quick));
-        let check = if is_slow { self.ready_slow.pop_due(now)? } else { self.ready_quick.pop_due(now)? };
+        let reserved = limit / RESERVED_ONE_IN;
+        let has_unreserved_slot = self.unreserved_runs.len() < limit - reserved;
+        let may_borrow = self.borrowing_runs.len() < reserved / 2;
+        let (_, pace) =
+            [(Pace::Quick, true), (Pace::Brief, has_unreserved_slot || may_borrow), (Pace::Slow, has_unreserved_slot)]
+                .into_iter()
+                .filter_map(|(pace, has_slot)| Some((self.ready[pace as usize].next().filter(|_| has_slot)?, pace)))
+                .min()?;
+        let check = self.ready[pace as usize].pop_due(now)?;
 
         self.last_run = self.last_run.next();
-        if is_slow {
-            self.slow_runs.insert(self.last_run);
+        if pace != Pace::Quick {
+            let runs = if has_unreserved_slot { &mut self.unreserved_runs } else { &mut self.borrowing_runs };
+            runs.insert(self.last_run);
         }
         self.running.insert(self.last_run, check.clone());
         self.run_of_check.insert(check.clone(), self.last_run);
@@ -132,7 +154,8 @@ impl Schedule {
     pub(super) fn finish(&mut self, run: CheckRunId) -> Option<String> {
         let check = self.running.remove(&run)?;
         self.run_of_check.remove(&check);
-        self.slow_runs.remove(&run);
+        self.unreserved_runs.remove(&run);
+        self.borrowing_runs.remove(&run);
         self.deadlines.clear(&Due::RunTimeout(run));
         Some(check)
     }
@@ -142,9 +165,8 @@ impl Schedule {
         for due in [Due::Expiry(check.to_owned()), Due::Run(check.to_owned()), Due::Output(check.to_owned())] {
             self.deadlines.clear(&due);
         }
-        self.ready_quick.clear(&check.to_owned());
-        self.ready_slow.clear(&check.to_owned());
-        self.quick.remove(check);
+        self.ready.iter_mut().for_each(|queue| queue.clear(&check.to_owned()));
+        self.paces.remove(check);
         let run = *self.run_of_check.get(check)?;
         self.finish(run);
         Some(run)
@@ -174,6 +196,30 @@ mod tests {
         assert_eq!(schedule.finish(first).as_deref(), Some("early"));
         assert_eq!(schedule.finish(first), None, "an end is told once");
         assert_eq!(schedule.start_next(at(5), 2).unwrap().1, "later");
+    }
+
+    #[test]
+    fn brief_checks_borrow_half_of_the_reserved_slots() {
+        let mut schedule = Schedule::default();
+        let (at, limit) = (Instant::from_millis, 32);
+        let mut queue = |name: &str, count: usize, seconds: u64, since: Instant| {
+            for check in (0..count).map(|number| format!("{name}-{number:02}")) {
+                schedule.note_duration(&check, Duration::from_secs(seconds), false);
+                schedule.ready(check, since);
+            }
+        };
+        queue("slow", 40, 60, at(1));
+        queue("brief", 40, 1, at(2));
+        queue("quick", 40, 0, at(3));
+        let runs: Vec<_> = std::iter::from_fn(|| schedule.start_next(at(5), limit)).collect();
+        let count = |name| runs.iter().filter(|(_, check)| check.starts_with(name)).count();
+        assert_eq!([count("slow"), count("brief"), count("quick")], [28, 2, 2]);
+
+        // Each kind of slot goes to the check that has waited longest among those that may use it.
+        for (finished, next) in [(0, "slow-28"), (28, "brief-02"), (30, "quick-02")] {
+            schedule.finish(runs[finished].0);
+            assert_eq!(schedule.start_next(at(6), limit).unwrap().1, next);
+        }
     }
 
     #[test]

@@ -50,9 +50,9 @@ impl Registrations {
         let StatusSource::Run(plan) = &check.source else { return };
         let elapsed = check.evidence.run_started.map_or(Duration::MAX, |started| now.since(started));
         let was_killed = matches!(result, CheckResult::Exited { code: None, .. }) && elapsed >= plan.timeout;
-        // A run that has timed out is never quick, however short its timeout.
         let has_timed_out = was_killed || result == CheckResult::TimedOut;
-        self.schedule.note_duration(&id, if has_timed_out { Duration::MAX } else { elapsed });
+        // Only a pause of the agent makes a run outlast its timeout, and that says nothing about the target.
+        self.schedule.note_duration(&id, elapsed.min(plan.timeout), has_timed_out);
 
         let (status, mut output) = check_status::of(&plan.kind, plan.timeout, check.output_bytes, result);
         if was_killed {
@@ -69,7 +69,9 @@ impl Registrations {
         if self.startup.is_held(&id) {
             return self.handle_held_result(now, &id, RunResult { status, counted: counts, output });
         }
-        let Some(status) = counts else { return };
+        let Some(counted) = counts else { return };
+        // Failures can turn a passing check into a warning, but must not improve a critical one.
+        let status = if status == CRITICAL && check.entry.status == CRITICAL { CRITICAL } else { counted };
         check.has_result = true;
         self.set_state(now, &id, status, output);
     }

@@ -149,6 +149,30 @@ fn hanging_checks_leave_slots_for_a_quick_one() {
 }
 
 #[test]
+fn failed_run_never_improves_the_status() {
+    let (success, failure) = (CheckResult::Connected, CheckResult::TimedOut);
+    for (results, expected) in
+        [([&success, &success, &failure], "warning"), ([&failure, &success, &failure], "critical")]
+    {
+        let mut options = CheckOptions::default();
+        options.success_before_passing = 2;
+        options.failures_before_warning = 1;
+        options.failures_before_critical = 3;
+        let mut check = tcp("c", 1);
+        check.set_options(&options);
+
+        let mut bench = Bench::new();
+        bench.register_check(&check).unwrap();
+        for result in results {
+            bench.wait(seconds(1));
+            let run = bench.check_runs.remove(0);
+            bench.finish_run(run.id, result.clone());
+        }
+        assert_eq!(bench.status("c").0, expected);
+    }
+}
+
+#[test]
 fn unanswered_check_run_times_out() {
     let mut bench = Bench::new();
     bench.register_check(&CheckDefinition { timeout: seconds(2), status: "passing".into(), ..tcp("c", 10) }).unwrap();
