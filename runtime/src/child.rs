@@ -2,7 +2,8 @@
 //! `lictor` binary, and is not a stable interface.
 //!
 //! A command always leads its own process group. Signals therefore reach its descendants, and the command cannot read
-//! from a terminal unless its owner makes that group the foreground group.
+//! from a terminal unless its owner makes that group the foreground group. On Linux, "the group" below includes the groups
+//! that the descendants create, unless they call `setsid`.
 //!
 //! A command is stopped with SIGTERM to the group. SIGKILL follows when the group is empty or [`GRACE`] has passed. The
 //! leader's exit does not end the grace period, because a shell dies at once while its worker is still cleaning up. A
@@ -14,13 +15,15 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, PipeWriter};
 use std::os::fd::BorrowedFd;
 use std::process::{ExitStatus, Stdio};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::descendants;
 use crate::guard::{Guard, Guarded, Order};
 
 /// The longest time between SIGTERM and SIGKILL.
@@ -56,6 +59,9 @@ struct OwnedGroup {
     /// The group's ID, which cannot be reused while the group has a member or its leader has not been reaped.
     id: Pid,
     stage: Stage,
+    has_guard: bool,
+    /// The descendants' groups that have been stopped or terminated. An ID is kept only while it cannot be reused.
+    others: Mutex<Vec<Pid>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +128,8 @@ impl Child {
             }
         };
         let id = id.ok_or_else(|| io::Error::other("the child process has no process ID"))?;
-        Ok(Self { leader, group: OwnedGroup { id, stage: Stage::Running } })
+        let group = OwnedGroup { id, stage: Stage::Running, has_guard: guard.is_some(), others: Mutex::default() };
+        Ok(Self { leader, group })
     }
 
     /// Returns the ID of the command's first process, which is also the ID of the group.
@@ -163,7 +170,7 @@ impl Child {
     /// Waits until a terminated group is empty, or until its grace period has passed. Returns `true` in the latter case.
     pub async fn outlasts_grace(&self) -> bool {
         let Stage::Terminating { kill_at } = self.group.stage else { return false };
-        timeout_at(kill_at, members::wait_until_empty(self.group.id)).await.is_err()
+        timeout_at(kill_at, self.group.wait_until_empty()).await.is_err()
     }
 
     /// Waits for the command to end, and returns the exit status of its first process. A command that was terminated or
@@ -175,7 +182,7 @@ impl Child {
             self.kill();
         }
         if self.group.stage == Stage::Killed {
-            let _ = timeout(KILL_TIMEOUT, members::wait_until_empty(self.group.id)).await;
+            let _ = timeout(KILL_TIMEOUT, self.group.wait_until_empty()).await;
         }
 
         let status = match &mut self.leader {
@@ -221,10 +228,43 @@ impl Leader {
 
 impl OwnedGroup {
     fn signal(&self, signal: Signal) {
-        if self.stage != Stage::Ended {
-            // All processes may have exited already.
-            let _ = kill_process_group(self.id, signal);
+        if self.stage == Stage::Ended {
+            return;
         }
+
+        let mut known = self.others();
+        let others = match signal {
+            Signal::WINCH => Vec::new(),
+            // A shell's own stopped jobs stay stopped.
+            Signal::CONT if self.stage == Stage::Running => std::mem::take(&mut *known),
+            Signal::CONT => known.clone(),
+            // Search first, because the signal can end the processes that connect the others to the command.
+            _ => descendants::groups(self.id, self.has_guard, &known),
+        };
+        for group in [self.id].iter().chain(&others) {
+            // All processes may have exited already.
+            let _ = kill_process_group(*group, signal);
+        }
+        if signal == Signal::STOP || self.stage != Stage::Running && signal != Signal::WINCH {
+            *known = others;
+        }
+    }
+
+    /// Waits until all groups contain only zombies, or nothing.
+    async fn wait_until_empty(&self) {
+        members::wait_until_empty(self.id).await;
+        loop {
+            let known = self.others().clone();
+            let Self { id, has_guard, .. } = *self;
+            let left = spawn_blocking(move || descendants::groups(id, has_guard, &known)).await.unwrap_or_default();
+            self.others().clone_from(&left);
+            let Some(group) = left.first() else { return };
+            members::wait_until_empty(*group).await;
+        }
+    }
+
+    fn others(&self) -> MutexGuard<'_, Vec<Pid>> {
+        self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

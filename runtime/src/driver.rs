@@ -58,6 +58,8 @@ pub(crate) struct Driver {
     /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
     /// agent's thread.
     replies: Vec<(ReplySender, (Reply, Extensions))>,
+    /// Whether the agent was last told that the backlog of replies is full.
+    has_full_backlog: bool,
     /// The view that the current batch has replaced. It is dropped after the replies are sent, so that no caller has to
     /// wait while the memory is freed.
     old_view: Option<Arc<View>>,
@@ -117,6 +119,7 @@ impl Driver {
             extensions: Extensions::default(),
             unsynced_task: None,
             replies: Vec::new(),
+            has_full_backlog: false,
             old_view: None,
             reclaimer: Reclaimer::new(),
             written: WriteSeq::default(),
@@ -146,6 +149,10 @@ impl Driver {
         }
         for sample in self.shared.samples.take() {
             self.agent.count_reads(now, &sample);
+        }
+        if self.shared.backlog.is_full(self.has_full_backlog) != self.has_full_backlog {
+            self.has_full_backlog = !self.has_full_backlog;
+            self.agent.handle(now, Incoming::Backlog(self.has_full_backlog));
         }
         for event in batch {
             if !self.feed(now, event) {
@@ -303,8 +310,11 @@ impl Driver {
     fn finish_batch(&mut self) {
         self.io.peers.flush();
         for (caller, reply) in self.replies.drain(..) {
-            // If the caller has just disconnected, it has already sent `Input::Hangup`.
-            if let Err((Ok(response), _)) = caller.send(reply)
+            self.shared.backlog.add(&reply.0);
+            // If the caller has just disconnected, it sends `Input::Hangup`, which runs the driver again.
+            let Err((reply, _)) = caller.send(reply) else { continue };
+            self.shared.backlog.remove(&reply);
+            if let Ok(response) = reply
                 && response.is_long()
             {
                 self.io.run_in_background(BackgroundTask::free(response));

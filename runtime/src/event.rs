@@ -37,7 +37,8 @@ pub(crate) enum Event {
     /// An inspection, with the channel for the resulting conditions.
     Inspection(Box<Inspection>, oneshot::Sender<Vec<Condition>>),
     /// A signal that makes the agent's thread recompute how long to sleep. Other threads can also run the agent, and
-    /// they send this signal if doing so has moved the agent's next timeout earlier.
+    /// they send this signal if doing so has moved the agent's next timeout earlier. A caller sends it when
+    /// the backlog of replies has drained.
     Wake,
     /// The server's memory limit and configured quota.
     Quota(lictor_core::api::storage::Settings),

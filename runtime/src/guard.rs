@@ -4,7 +4,8 @@
 //! therefore has a *guard*: a small intermediate process that runs this same program with [`COMMAND`] as its first
 //! argument. The guard starts the command and holds one end of a socket. The *owner*, which is the process that
 //! requested the command, holds the other end. When the owner exits for any reason, the socket closes. The guard then
-//! kills the command's whole process group and exits.
+//! kills the command's whole process group and exits. On Linux, the guard adopts the command's orphans, and also kills the
+//! groups that descendants have created.
 //!
 //! The kernel's parent-death signal is not an alternative: it needs unsafe code, is tied to the thread that started the
 //! command, and does not reach the command's children.

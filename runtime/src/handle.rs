@@ -19,6 +19,7 @@ use lictor_core::time::Instant;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
 
+use crate::backlog::Backlog;
 use crate::clock::Clock;
 use crate::event::{Event, Inline};
 use crate::read_samples::ReadSamples;
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     long_reads: Arc<Semaphore>,
     next_call: AtomicU64,
     pub(crate) samples: ReadSamples,
+    pub(crate) backlog: Backlog,
 }
 
 impl Shared {
@@ -47,7 +49,16 @@ impl Shared {
         let (closed, ended, next_call) = (AtomicBool::new(false), watch::Sender::new(None), AtomicU64::new(1));
         let processors = available_parallelism().map_or(1, usize::from);
         let long_reads = Arc::new(Semaphore::new(processors.saturating_sub(1).max(1)));
-        Self { clock, view: ArcSwap::new(view), closed, ended, long_reads, next_call, samples: ReadSamples::default() }
+        Self {
+            clock,
+            view: ArcSwap::new(view),
+            closed,
+            ended,
+            long_reads,
+            next_call,
+            samples: ReadSamples::default(),
+            backlog: Backlog::default(),
+        }
     }
 
     /// Answers a call from a view if possible, and counts it.
@@ -137,7 +148,7 @@ impl Handle {
             // If the agent has stopped, this drops `caller`, which ends the future.
             let _ = self.events.send(event);
         }
-        OpenCall { events: &self.events, id, reply, open: true }
+        OpenCall { handle: self, id, reply, open: true }
     }
 
     /// Answers an expensive read from the published view, using a blocking thread. If that is not possible, passes the
@@ -206,10 +217,20 @@ impl Handle {
 
 /// A guard for a pending call. Dropping the guard before the reply arrives cancels the call.
 struct OpenCall<'a> {
-    events: &'a Sender<Event>,
+    handle: &'a Handle,
     id: CallId,
     reply: oneshot::Receiver<(Reply, Extensions)>,
     open: bool,
+}
+
+impl OpenCall<'_> {
+    #[inline]
+    fn note_taken(&self, reply: &Reply) {
+        if self.handle.shared.backlog.remove(reply) {
+            // The agent may have stopped.
+            let _ = self.handle.events.send(Event::Wake);
+        }
+    }
 }
 
 impl Future for OpenCall<'_> {
@@ -218,15 +239,21 @@ impl Future for OpenCall<'_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = ready!(Pin::new(&mut self.reply).poll(cx));
         self.open = false;
-        Poll::Ready(reply.unwrap_or_else(|_| shutting_down()))
+        let answer = reply.unwrap_or_else(|_| shutting_down());
+        self.note_taken(&answer.0);
+        Poll::Ready(answer)
     }
 }
 
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         if self.open {
+            self.reply.close();
+            if let Ok((reply, _)) = self.reply.try_recv() {
+                self.note_taken(&reply);
+            }
             // A stopped agent has already discarded the call.
-            let _ = self.events.send(Event::Input(Input::Hangup { id: self.id }));
+            let _ = self.handle.events.send(Event::Input(Input::Hangup { id: self.id }));
         }
     }
 }

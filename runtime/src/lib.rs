@@ -10,12 +10,14 @@
 //! [`descriptors`] limits how many connections each may have open. [`statistics`] provides the values for the metrics.
 
 mod auto_encrypt;
+mod backlog;
 mod bootstrap;
 mod check_runner;
 #[doc(hidden)]
 pub mod child;
 mod clock;
 mod data_dir;
+mod descendants;
 pub mod descriptors;
 mod discovery;
 mod disk;
@@ -34,6 +36,7 @@ mod notices;
 mod panic_abort;
 mod platform;
 mod process;
+mod process_table;
 mod random;
 mod read_samples;
 mod reclaimer;

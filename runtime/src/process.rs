@@ -1,8 +1,8 @@
 //! Ties the agent's commands to its tasks. [`crate::child`] starts and stops their processes.
 //!
 //! A command is finished when it has exited *and* no process holds its output open. As in Consul, background processes
-//! that share the command's output count as part of the command. A background process with its own output or its own
-//! process group is left alone.
+//! that share the command's output count as part of the command. A background process with its own output is left
+//! alone when the command finishes, and a daemon always is.
 //!
 //! A guard process can supervise each command, and kills the command if the agent dies (see [`crate::guard`]). A
 //! command without a guard outlives the agent.

@@ -18,9 +18,15 @@ const CLEANS_UP: &str =
 /// A worker that survives SIGTERM.
 const IGNORES: &str = "trap 'echo >terminated' TERM; echo $$ >>pid; while :; do sleep 1 & wait; done";
 
-/// The ways to start the worker. The second command keeps a shell from replacing itself with the worker.
-const LAUNCHES: [&[&str]; 3] =
-    [&["dash", "-c", "sh worker; true"], &["bash", "-c", "sh worker; true"], &["sh", "worker"]];
+/// The ways to start the worker. The second command keeps a shell from replacing itself with the worker. With job control,
+/// the worker has a process group of its own, which is found only on Linux.
+const LAUNCHES: &[&[&str]] = &[
+    &["dash", "-c", "sh worker; true"],
+    &["bash", "-c", "sh worker; true"],
+    &["sh", "worker"],
+    #[cfg(target_os = "linux")]
+    &["bash", "-c", "set -m; sh worker; true"],
+];
 
 /// The owner of a command, and the reason why it stops the command.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -113,7 +119,7 @@ fn every_command_gets_its_grace_period() {
     let mut runs = Vec::new();
     for (number, case) in Case::ALL.into_iter().enumerate() {
         // In the short form, the cases take turns with the launches.
-        for launch in LAUNCHES.into_iter().cycle().skip(number).take(sweep(1, LAUNCHES.len())) {
+        for launch in LAUNCHES.iter().copied().cycle().skip(number).take(sweep(1, LAUNCHES.len())) {
             runs.push((case, launch));
         }
     }
@@ -129,6 +135,22 @@ fn every_command_gets_its_grace_period() {
             }
         });
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn lock_stops_a_job_under_timeout_and_spares_a_daemon() {
+    let fixture = Fixture::start(&json!({}), IGNORES);
+    let job = "setsid sh -c 'echo $$ >daemon; exec sleep 1000' >/dev/null 2>&1 & timeout 1000 sh worker; true";
+    let mut lock = Process(fixture.command(LICTOR).args(["lock", "job", job]).spawn().unwrap());
+    let [worker, daemon] = ["pid", "daemon"].map(|file| fixture.line(file));
+
+    lock.terminate();
+    lock.wait();
+    let states = [&worker, &daemon].map(|process| state(process).is_some());
+    let _ = kill_process(Pid::from_raw(daemon.parse().unwrap()).unwrap(), Signal::KILL);
+    assert_eq!(states, [false, true]);
+    assert!(fixture.has("terminated"));
 }
 
 #[test]

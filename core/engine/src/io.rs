@@ -66,6 +66,9 @@ pub enum Incoming {
     /// The time after its failure at which the cluster removes this client agent (`advertise_reconnect_timeout`). A driver
     /// sends it after the start. A server ignores it.
     ReconnectTimeout(Duration),
+    /// Whether many replies wait for their callers to take them. Meanwhile, but for at most a second, the agent evaluates
+    /// no woken query and no expensive read. Without this input, the replies to all watchers can be in memory at once.
+    Backlog(bool),
 }
 
 impl From<Input> for Incoming {

@@ -73,7 +73,7 @@ impl Protocol {
     pub const V12: Self = Self(12);
     /// Adds the lasting suspension of the default quota, and replies with caveats.
     pub const V13: Self = Self(13);
-    /// The version of release 0.7.0.
+    /// Marks an agent's own catalog writes, and adds queries about removed members.
     pub const V14: Self = Self(14);
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V14;

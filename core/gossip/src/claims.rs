@@ -26,7 +26,16 @@ const CONFLICT_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// conflicting machine has gone away.
 const RECHECK_AFTER_PROBES: u32 = 5;
 
+/// For how many probe intervals after its first contact a restarted member still learns of the end of its earlier run.
+const EARLIER_RUN_PROBES: u32 = 3;
+
 impl Gossip {
+    /// Declares that the pool may have seen an earlier run of this member leave or fail. The member then refutes the claims
+    /// that it finds on joining without an [`Event::Refuted`], and without lowering its own health.
+    pub const fn expect_earlier_run(&mut self) {
+        self.expects_earlier_run = true;
+    }
+
     /// Handles a claim about a member. For a suspect or dead claim, `from` is the member that makes the accusation.
     pub(super) fn handle_claim(&mut self, name: &Name, claim: &Claim, from: &Name) {
         if claim.profile.as_ref().is_some_and(|profile| self.allowlist.rejects(self.now, profile.address)) {
@@ -260,7 +269,10 @@ impl Gossip {
         let accused = claim.state != State::Alive;
         let has_wrong_tags = claim.profile.as_ref().is_some_and(|profile| profile.tags != us.tags);
         if accused || has_wrong_tags || claim.incarnation > us.incarnation {
-            self.refute(claim, accused);
+            let joining_time = self.options.probe_interval * EARLIER_RUN_PROBES;
+            let has_just_joined = self.first_contact.is_none_or(|met| self.now.since(met) < joining_time);
+            let concerns_earlier_run = self.expects_earlier_run && has_just_joined;
+            self.refute(claim, accused && !concerns_earlier_run);
         }
     }
 

@@ -319,6 +319,8 @@ pub struct Gossip {
     newcomers: Newcomers,
     /// The time at which the local member first learned of another member in this run.
     first_contact: Option<Instant>,
+    /// Whether the first accusations are taken to concern an earlier run.
+    expects_earlier_run: bool,
     /// The senders of rejected packets, each with the reason for the rejection.
     refused_sources: BTreeSet<(IpAddr, Malformed)>,
     /// The pool-wide keyring operations in progress. The key is the sequence number of an operation's current step.
@@ -388,6 +390,7 @@ impl Gossip {
             joined_alone: false,
             newcomers: Newcomers::default(),
             first_contact: None,
+            expects_earlier_run: false,
             refused_sources: BTreeSet::new(),
             key_queries: BTreeMap::new(),
             keyring_state: KeyringState::default(),

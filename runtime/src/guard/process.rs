@@ -18,6 +18,7 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{ENDED, FAILED, GROUP, INPUT, MESSAGE_BYTES, RELEASE, STARTED};
+use crate::{descendants, platform, process_table};
 
 /// The signals that the guard ignores, so that it does not exit before its parent. SIGKILL cannot be ignored.
 const IGNORED_SIGNALS: [SignalKind; 4] =
@@ -63,6 +64,8 @@ async fn serve(arguments: &[OsString]) -> io::Result<()> {
     let has_group = group == GROUP;
     if has_group {
         command.process_group(0);
+        // Without this, a descendant in another group cannot be traced to the command once its parent has exited.
+        let _ = platform::adopt_orphans();
     }
     let mut child = match command.spawn() {
         Ok(child) => child,
@@ -88,11 +91,17 @@ async fn serve(arguments: &[OsString]) -> io::Result<()> {
                 Ok(1) if byte[0] != RELEASE => guarded.send(Signal::from_named_raw(byte[0].into())),
                 Ok(1) if reported => break,
                 _ => {
+                    guarded.kill_other_groups();
                     guarded.send(Some(Signal::KILL));
                     break;
                 }
             },
-            _ = child_signals.recv(), if !reported => {}
+            _ = child_signals.recv() => {
+                // Most signals only report the command's own end.
+                if reported || guarded.ended()?.is_none() {
+                    guarded.reap_orphans();
+                }
+            }
         }
         if !reported && let Some(status) = guarded.ended()? {
             reported = true;
@@ -120,6 +129,24 @@ impl GuardedProcess {
         // Ignore errors, because the process may already have exited.
         let _ =
             if self.has_group { kill_process_group(self.number, signal) } else { kill_process(self.number, signal) };
+    }
+
+    /// Kills the groups that the command's descendants have created.
+    fn kill_other_groups(&self) {
+        if self.has_group {
+            for group in descendants::groups(self.number, true, &[]) {
+                // All processes may have exited already.
+                let _ = kill_process_group(group, Signal::KILL);
+            }
+        }
+    }
+
+    /// Reaps the adopted processes that have exited.
+    fn reap_orphans(&self) {
+        for orphan in process_table::ids().filter_map(Pid::from_raw).filter(|id| *id != self.number) {
+            // This fails for a process that is not a child.
+            let _ = waitid(WaitId::Pid(orphan), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
+        }
     }
 
     /// Returns the command's exit status if it has exited, without reaping the process.
@@ -156,7 +183,7 @@ fn receive_input(socket: &StdUnixStream) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];
-    recvmsg(socket, &mut [IoSliceMut::new(&mut byte)], &mut ancillary, crate::platform::RECEIVE_CLOEXEC)?;
+    recvmsg(socket, &mut [IoSliceMut::new(&mut byte)], &mut ancillary, platform::RECEIVE_CLOEXEC)?;
     let handed = ancillary.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut handed) => handed.next(),
         _ => None,

@@ -52,3 +52,8 @@ pub(crate) fn preallocate(file: &File, size: u64, keeps_length: bool) -> rustix:
 pub(crate) fn drop_cached_pages(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, Advice::DontNeed)?)
 }
+
+/// Makes this process the parent of its descendants whose own parents exit.
+pub(crate) fn adopt_orphans() -> io::Result<()> {
+    Ok(rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?)
+}

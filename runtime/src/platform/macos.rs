@@ -34,3 +34,7 @@ pub(crate) const fn preallocate(_: &File, _: u64, _: bool) -> rustix::io::Result
 pub(crate) fn drop_cached_pages(_: &File) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
+
+pub(crate) fn adopt_orphans() -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}

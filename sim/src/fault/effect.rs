@@ -57,10 +57,13 @@ pub(crate) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> 
         _ if hosts == 1 && NETWORK_FAULTS.contains(&key) => "a single host sends no messages".to_owned(),
         _ if hosts == 1 && target == Some(Target::Follower) => "a single host has no follower".to_owned(),
         _ if servers < 3
-            && (matches!(key, "replacement" | "successor") || hits_server && NEED_SPARE_SERVER.contains(&key)) =>
+            && (matches!(key, "replacement" | "successor" | "comeback")
+                || hits_server && NEED_SPARE_SERVER.contains(&key)) =>
         {
             format!("`{key}` is skipped if the cluster could lose its quorum, so it needs at least 3 servers")
         }
+        "comeback" if hosts == servers => "`comeback` needs a client agent".to_owned(),
+        "comeback" if all_zero(&["count"]) => "`count` is zero".to_owned(),
         "lost_ends" if servers == 1 => "`lost_ends` needs at least 2 servers".to_owned(),
         "handover" if servers == 1 => "`handover` needs at least 2 servers".to_owned(),
         "handover" if target == Some(Target::Leader) => "its target already leads".to_owned(),

@@ -6,6 +6,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
+use super::comeback::Comeback;
 use super::last_voter::LastVoter;
 use super::mistakes::when_healthy;
 use super::{Common, Fault, Frame, Kind, Target, fault, of_kind};
@@ -16,8 +17,15 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{CheckOutcome, World, log_fault};
 use crate::plan::Plan;
 
-pub(super) const KINDS: [&Kind; 6] =
-    [&Successor::KIND, &Blackout::KIND, &BlockedPort::KIND, &DeadService::KIND, &RotatedToken::KIND, &LastVoter::KIND];
+pub(super) const KINDS: [&Kind; 7] = [
+    &Successor::KIND,
+    &Blackout::KIND,
+    &BlockedPort::KIND,
+    &DeadService::KIND,
+    &RotatedToken::KIND,
+    &LastVoter::KIND,
+    &Comeback::KIND,
+];
 
 /// The time in which the other hosts boot after a blackout.
 const BOOT_TIME: Duration = Duration::from_secs(1);

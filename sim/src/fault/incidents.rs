@@ -4,6 +4,7 @@
 use lictor_core::rng::Rng;
 
 use super::ambushes::Handover;
+use super::comeback::Comeback;
 use super::fleet::{Blackout, BlockedPort, DeadService, Port, RotatedToken, Successor};
 use super::last_voter::LastVoter;
 use super::machines::{Crash, Pause, PowerCut};
@@ -71,13 +72,18 @@ impl Incident {
         let ms = match self {
             Self::QuickSuccessor | Self::LateSuccessor => {
                 let down_ms = if self == Self::QuickSuccessor { rng.below(2_000) } else { rng.between(2_000, 12_000) };
-                faults.push(ScheduledFault::new(start_ms, Successor { target, down_ms, moves: rng.one_in(2) }));
+                let returns = rng.one_in(2);
+                faults.push(if returns {
+                    ScheduledFault::new(start_ms, Comeback::draw_with(rng, plan.hosts.len(), down_ms))
+                } else {
+                    ScheduledFault::new(start_ms, Successor { target, down_ms, moves: rng.one_in(2) })
+                });
                 if rng.one_in(3) {
                     let server = Target::Host(rng.below(plan.servers() as u64) as usize);
                     let at_ms = start_ms + down_ms + rng.below(300);
                     faults.push(ScheduledFault::new(at_ms, Handover { target: server, ms: 1_000 }));
                 }
-                down_ms + 15_000
+                down_ms + if returns { 35_000 } else { 15_000 }
             }
             Self::LostMachine => {
                 faults.push(ScheduledFault::new(start_ms, Blackout { target, down_ms: OVERDUE_MS }));

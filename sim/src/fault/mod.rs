@@ -7,6 +7,7 @@
 pub mod aimed;
 mod ambushes;
 pub mod catalog;
+mod comeback;
 pub(crate) mod connections;
 pub mod disks;
 mod draw;

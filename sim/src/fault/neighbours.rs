@@ -5,6 +5,7 @@
 use lictor_core::rng::Rng;
 
 use super::ambushes::Handover;
+use super::comeback::Comeback;
 use super::connections::{CutFromServers, Reset};
 use super::disks::{FullDisk, SlowDisk, SlowFileTasks, Wipe};
 use super::draw::draw_target;
@@ -25,7 +26,7 @@ const RECOVERY_MS: u64 = 7_000;
 const RECONNECT_MS: u64 = 30_000;
 
 /// The kinds of fault that can last. The most common ones in production are listed twice.
-const LASTING: [&Kind; 25] = [
+const LASTING: [&Kind; 26] = [
     &Crash::KIND,
     &Crash::KIND,
     &PowerCut::KIND,
@@ -49,6 +50,7 @@ const LASTING: [&Kind; 25] = [
     &Move::KIND,
     &Wipe::KIND,
     &Successor::KIND,
+    &Comeback::KIND,
     &Blackout::KIND,
     &BlockedPort::KIND,
 ];

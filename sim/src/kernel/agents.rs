@@ -335,6 +335,7 @@ impl World {
         let Some(to) = there else {
             // No host has this address any more.
             self.log_message(from, Err(to), packet, [None; 2]);
+            self.send_to_former_owner(to, &frame);
             if self.border.is_foreign(to) {
                 return self.send_across(to, &envelope.body, frame);
             }

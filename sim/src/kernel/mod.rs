@@ -21,6 +21,7 @@ pub(crate) mod effect;
 pub(crate) mod fault;
 mod final_scripts;
 mod fleet;
+pub(crate) mod former_owners;
 pub(crate) mod held_queries;
 pub(crate) mod history;
 mod holders;
@@ -221,6 +222,7 @@ pub struct World {
     pub(crate) removing: BTreeMap<usize, Instant>,
     pub(crate) mistakes: mistakes::Mistakes,
     pub(crate) fleet: fleet::Fleet,
+    pub(crate) former_owners: Vec<former_owners::FormerOwner>,
     pub(crate) border: neighbor::Border,
     pub(crate) record: Record,
     /// The name of the checker or workload that ended the run by finding a violation.
@@ -284,6 +286,7 @@ impl World {
             removing: BTreeMap::new(),
             mistakes: mistakes::Mistakes::default(),
             fleet: fleet::Fleet::default(),
+            former_owners: Vec::new(),
             border: neighbor::Border::default(),
             record: Record::new(plan),
             finder: None,
@@ -395,6 +398,7 @@ impl World {
         self.carry_out_event(event)?;
         self.sample_disturbances(is_fault);
         self.run_neighbor()?;
+        self.run_former_owners();
         self.deliver_answers()?;
         self.measure_step()
     }

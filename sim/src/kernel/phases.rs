@@ -32,6 +32,7 @@ impl World {
         self.disturb_by_fault(None);
         self.net.heal();
         self.disconnect();
+        self.former_owners.clear();
         for key in std::mem::take(&mut self.aims).into_iter().filter_map(|aim| aim.unfired) {
             self.skip_fault(key, "the event that it waited for did not occur before the faults ended");
         }

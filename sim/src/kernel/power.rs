@@ -124,6 +124,7 @@ impl World {
     pub(super) fn went_down(&mut self, host: usize) -> CheckOutcome {
         log_event!(self, Kind::Down, "{} is down", name(host));
         self.log_lease(host);
+        self.switch_off_returned_owners();
         self.disturb();
         self.follow_leadership(host);
         self.break_connections(host);
@@ -151,6 +152,7 @@ impl World {
         *self.stats.faults.entry(fault.name()).or_default() += 1;
         self.stats.faults_by_key.entry(fault.plan_key()).or_default().due += 1;
         self.note(Mark::Fault, number as u64);
+        self.switch_off_returned_owners();
         self.disturb_by_fault(Some(fault.name()));
         // Built-in faults log a description themselves, once they have resolved their targets.
         if fault.logs_itself() {

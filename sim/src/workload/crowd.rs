@@ -2,6 +2,8 @@
 //!
 //! In each wave, equal watchers block on a client agent. The key then changes, while transactions read it many times
 //! over, which makes large replies from little data. A bystander sends a small read through the same agent.
+//! Transactions also arrive at all client agents around the first faults, so that some receivers fail during a transfer.
+//! Meanwhile, drivers report backlogs of replies.
 //! [`ReplyBudget`] watches the transfers, and the standard checkers judge the results, services and sessions.
 
 use lictor_core::api::kv::{self, PutMode};
@@ -9,6 +11,7 @@ use lictor_core::api::txn::{self, KvOp, Verb};
 use lictor_core::api::{Consistency, Error, ReadOptions, Request, Response};
 use lictor_core::error::Busy;
 use lictor_core::id::{CallId, Index};
+use lictor_core::io::Incoming;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
@@ -17,6 +20,7 @@ use super::{Kind, Workload, archives, json, machines, read};
 use crate::check::reply_budget::ReplyBudget;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
+use crate::fault::ScheduledFault;
 use crate::fault::routine::Bandwidth;
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
@@ -43,8 +47,14 @@ const WRITER: usize = 2;
 const READER: usize = 3;
 const BYSTANDER: usize = 4;
 
-/// The timer that starts a wave. Any other timer is the host of a wave whose watchers have gathered.
+/// The timers that start a wave, that start transactions on all client agents, and that end all backlogs. Any other timer
+/// is the host of a wave whose watchers have gathered.
 const WAVE: u64 = u64::MAX;
+const RUSH: u64 = WAVE - 1;
+const DRAINED: u64 = WAVE - 2;
+
+/// The number of faults that transactions surround.
+const SURROUNDED_FAULTS: usize = 3;
 
 pub(super) const KIND: Kind = Kind {
     key: KEY,
@@ -118,7 +128,16 @@ impl Crowd {
         world.set_timer(GATHERING, host as u64);
     }
 
-    fn rush(&self, world: &mut World, host: usize) {
+    fn write(&mut self, world: &mut World, host: usize) {
+        let value = self.rng.u64().to_le_bytes().repeat(VALUE_BYTES / 8).into();
+        ask(world, host, WRITER, kv::Request::Put { key: LARGE_KEY.into(), value, flags: 0, mode: PutMode::Set });
+        if world.agent(host).is_some() && self.rng.one_in(2) {
+            world.feed(host, Incoming::Backlog(true));
+            world.set_timer(self.rng.duration(Duration::ZERO, Duration::from_millis(50)), DRAINED);
+        }
+    }
+
+    fn rush(&self, world: &mut World, host: usize, readers: u32) {
         let op = KvOp {
             verb: Verb::Get,
             key: LARGE_KEY.into(),
@@ -128,7 +147,7 @@ impl Crowd {
             session: String::new(),
         };
         let transaction = txn::Request { ops: vec![op.into(); READS], read: ReadOptions::default() };
-        for _ in 0..self.settings.readers {
+        for _ in 0..readers {
             ask(world, host, READER, transaction.clone());
         }
         ask(world, host, BYSTANDER, get("crowd/small", ReadOptions::default()));
@@ -158,19 +177,38 @@ impl Workload for Crowd {
             let at = self.rng.duration(Duration::ZERO, Duration::from_millis(world.plan.fault_ms));
             world.set_timer(at, WAVE);
         }
+
+        // One agent's failure can delay only another's replies.
+        let has_neighbours = world.host_count() > world.plan.servers() + 1;
+        let hits_client = |it: &&ScheduledFault| it.fault.hosts().iter().any(|host| *host >= world.plan.servers());
+        let faults = world.plan.faults.iter().filter(|_| has_neighbours).filter(hits_client).take(SURROUNDED_FAULTS);
+        for at in faults.map(|fault| Duration::from_millis(fault.at_ms)).collect::<Vec<_>>() {
+            world.set_timer(at.saturating_sub(self.rng.duration(Duration::ZERO, Duration::from_millis(5))), RUSH);
+            world.set_timer(at + self.rng.duration(Duration::ZERO, Duration::from_millis(500)), RUSH);
+        }
         Ok(())
     }
 
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
-        if timer == WAVE && world.phase() == Phase::Faults {
-            // The client agents are the last hosts.
-            let last = world.host_count() - 1;
-            let host = self.rng.between(world.plan.servers().min(last) as u64, last as u64) as usize;
-            ask(world, host, SCOUT, get(LARGE_KEY, ReadOptions::default()));
-        } else if timer != WAVE && world.has_clients() {
-            let value = self.rng.u64().to_le_bytes().repeat(VALUE_BYTES / 8).into();
-            let put = kv::Request::Put { key: LARGE_KEY.into(), value, flags: 0, mode: PutMode::Set };
-            ask(world, timer as usize, WRITER, put);
+        let is_running = world.phase() == Phase::Faults;
+        let clients = world.plan.servers()..world.host_count();
+        match timer {
+            WAVE if is_running => {
+                // The client agents are the last hosts.
+                let last = clients.end - 1;
+                let host = self.rng.between(clients.start.min(last) as u64, last as u64) as usize;
+                ask(world, host, SCOUT, get(LARGE_KEY, ReadOptions::default()));
+            }
+            RUSH if is_running => clients.for_each(|host| self.rush(world, host, 2)),
+            DRAINED => {
+                let running: Vec<usize> = world.agents().map(|(host, _)| host).collect();
+                for host in running {
+                    world.feed(host, Incoming::Backlog(false));
+                }
+            }
+            WAVE | RUSH => {}
+            host if world.has_clients() => self.write(world, host as usize),
+            _ => {}
         }
         Ok(())
     }
@@ -183,7 +221,7 @@ impl Workload for Crowd {
             }
             (WRITER, Answer::Reply(Ok(_))) if is_running => {
                 self.written = Some(call.invoked);
-                self.rush(world, call.host);
+                self.rush(world, call.host, self.settings.readers);
             }
             (WATCHER | READER, Answer::Reply(Ok(_))) => self.served += 1,
             _ => {}

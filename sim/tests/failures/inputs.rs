@@ -11,7 +11,8 @@ use lictor_sim::{CheckOutcome, Checker, Phase, Plan, Simulation, World};
 use lictor_tests::require_full_size;
 
 /// Where to look for the less common inputs: the kind, a scenario, and a text in the JSON of the promising plans.
-const SOURCES: [(&str, &str, &str); 19] = [
+const SOURCES: [(&str, &str, &str); 20] = [
+    ("Backlog", "mixed", "\"crowd\""),
     ("Drain", "mixed", "\"graceful_restart\""),
     ("Discovered", "mixed", "\"discovers\":true"),
     ("Inspection", "mixed", "\"machines\""),

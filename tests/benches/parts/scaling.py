@@ -27,6 +27,7 @@ from .discovery import APP, secure_settings
 from .programs import Program, Site, need, until
 
 TTL_CHECKS = 300
+AGENT_CHECKS = 10_000
 INSTANCES = 20_000
 KEYS = 320_000
 WATCHERS = 4
@@ -311,6 +312,26 @@ def check_change(subject: Subject) -> Iterator[Figures]:
         yield write_costs(server, f"among {size:,} instances", min(WRITES, size), functools.partial(change, status))
 
 
+def agent_checks(subject: Subject) -> Iterator[Figures]:
+    """Changes the status of every check of one client agent."""
+    size = subject.scaled(AGENT_CHECKS)
+    site = subject.site()
+    server = site.servers(subject.binary)[0]
+    agent = site.agent(subject.binary, f"-retry-join={server.address}")
+    wait_for_servers(agent)
+    put_each(agent, [("/v1/agent/check/register", {"Name": f"c{number}", "TTL": "1h"}) for number in range(size)])
+
+    def change(verb: str, status: str) -> int:
+        put_each(agent, [(f"/v1/agent/check/{verb}/c{number}", "") for number in range(size)])
+        wait_until_idle([server, agent])
+        until("the catalog has all results", lambda: len(server.get(f"/v1/health/state/{status}")) >= size)
+        return size
+
+    change("fail", "critical")
+    for verb, status in itertools.cycle((("warn", "warning"), ("fail", "critical"))):
+        yield {f"among {size:,} checks, server's µs": cost([server], functools.partial(change, verb, status)) * 1e6}
+
+
 def large_store(subject: Subject) -> Iterator[Figures]:
     size = subject.scaled(KEYS)
     server = subject.site().servers(subject.binary)[0]
@@ -356,6 +377,7 @@ CASES: dict[str, Callable[[Subject], Iterator[Figures]]] = {
     "watch-checks": functools.partial(watch, "/v1/health/state/any", WatchedCatalog.change_check),
     "watch-services": functools.partial(watch, "/v1/catalog/services", WatchedCatalog.add_instance),
     "check-change": check_change,
+    "agent-checks": agent_checks,
     "put": large_store,
     "client-agent": client_agent,
 }

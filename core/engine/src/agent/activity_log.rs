@@ -10,7 +10,7 @@
 mod job;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::api::activity::{Activity, Event, FailingSince, Kind, Subject};
@@ -18,6 +18,7 @@ use crate::api::catalog::Check;
 use crate::api::health::{PASSING, SERF_CHECK_ID};
 use crate::api::kv::{self, Key};
 use crate::api::session::Session;
+use crate::api::txn::{CatalogOp, CatalogVerb, Record};
 use crate::api::{ReadOptions, Response};
 use crate::id::{Index, SessionId};
 use crate::rules::acl::Authority;
@@ -63,7 +64,7 @@ pub(super) struct ActivityLog {
     events: BTreeMap<Subject, VecDeque<(u64, Event)>>,
     serial: u64,
     /// The store's failing checks by node and check ID.
-    failing: BTreeMap<Name, BTreeMap<String, Failing>>,
+    failing: BTreeMap<Name, BTreeMap<Name, Failing>>,
     /// The live sessions that the activity log tracks so that it can record when they end. These are remote execution
     /// sessions and sessions that may hold locks.
     sessions: BTreeMap<SessionId, Arc<Session>>,
@@ -94,9 +95,10 @@ impl ActivityLog {
         for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING)
         {
             let node = Name::of(&check.node);
-            let known = before.get(&node).and_then(|checks| checks.get(&check.id));
+            let id = Name::of(&check.id);
+            let known = before.get(&node).and_then(|checks| checks.get(&id));
             let since = known.filter(|(old, _)| old == check).and_then(|(_, since)| *since);
-            self.failing.entry(node).or_default().insert(check.id.clone(), (Arc::clone(check), since));
+            self.failing.entry(node).or_default().insert(id, (Arc::clone(check), since));
         }
         self.sessions = store.sessions().map(|session| (session.id, Arc::clone(session))).collect();
         self.jobs.retain(|id, _| store.session(*id).is_some());
@@ -126,6 +128,34 @@ impl ActivityLog {
         }
     }
 
+    /// Returns the IDs of all checks that `command` may change, or `None` if it may change all checks of a node. Call this
+    /// before the command is applied.
+    #[inline]
+    pub(super) fn checks(store: &Store, command: &Command) -> Option<BTreeSet<Name>> {
+        match command.as_unstamped() {
+            Command::Register(registration) | Command::RegisterKeepingNode(registration) => {
+                Some(registration.checks.iter().map(|check| Name::of(&check.id)).collect())
+            }
+            Command::Deregister(what) if !what.service_id.is_empty() => {
+                Some(store.check_ids_of(&what.node, &what.service_id).into_iter().collect())
+            }
+            Command::Deregister(what) if !what.check_id.is_empty() => Some(BTreeSet::from([Name::of(&what.check_id)])),
+            Command::Txn(ops) => {
+                let mut ids = BTreeSet::new();
+                for op in ops {
+                    let Op::Catalog(CatalogOp { verb, record }) = op else { continue };
+                    match record {
+                        Record::Check(check) => drop(ids.insert(Name::of(&check.id))),
+                        _ if matches!(verb, CatalogVerb::Delete | CatalogVerb::DeleteCas) => return None,
+                        Record::Node(_) | Record::Service(_) => {}
+                    }
+                }
+                Some(ids)
+            }
+            _ => None,
+        }
+    }
+
     /// Records the election of `leader`. The store has just applied that leader's first entry.
     pub(super) fn observe_election(&mut self, store: &Store, now: Option<Duration>, leader: &str) {
         self.record(now.filter(|_| store.index() > self.replayed), event(Kind::LeaderElected, leader));
@@ -137,9 +167,16 @@ impl ActivityLog {
     }
 
     /// Records the effects of the command that the store has just applied.
-    pub(super) fn observe(&mut self, store: &Store, now: Option<Duration>, holders: Holders, changes: &[StoreChange]) {
+    pub(super) fn observe(
+        &mut self,
+        store: &Store,
+        now: Option<Duration>,
+        holders: Holders,
+        checks: Option<&BTreeSet<Name>>,
+        changes: &[StoreChange],
+    ) {
         let now = now.filter(|_| store.index() > self.replayed);
-        // Most registrations involve only passing checks and do not require a scan of their node.
+        // Most registrations involve only passing checks and need no comparison.
         let involves_failure = changes.iter().any(
             |change| matches!(change, StoreChange::Topic(Topic::Catalog(CatalogTopic::State(state))) if &**state != PASSING),
         );
@@ -158,7 +195,7 @@ impl ActivityLog {
                         self.record(now, event(Kind::MemberJoined, &serf.node));
                     }
                     if involves_failure {
-                        self.compare_checks(store, now, node);
+                        self.compare_checks(store, now, node, checks);
                     }
                 }
                 StoreChange::Topic(Topic::Sessions(SessionTopic::One(id))) => self.observe_session(store, now, *id),
@@ -202,10 +239,20 @@ impl ActivityLog {
         self.jobs.insert(session.id, job);
     }
 
-    fn compare_checks(&mut self, store: &Store, now: Option<Duration>, node: &Name) {
-        let (mut before, mut after) = (self.failing.remove(node).unwrap_or_default(), BTreeMap::new());
-        for check in store.checks_of(node.as_str()).filter(|check| check.status != PASSING) {
-            let since = match before.remove(&check.id) {
+    /// Compares the checks of a node that have these IDs, or else all of them, with the failing ones on record.
+    fn compare_checks(&mut self, store: &Store, now: Option<Duration>, node: &Name, ids: Option<&BTreeSet<Name>>) {
+        let mut after = self.failing.remove(node).unwrap_or_default();
+        let (mut before, current): (BTreeMap<Name, Failing>, Vec<&Arc<Check>>) = match ids {
+            Some(ids) => (
+                ids.iter().filter_map(|id| after.remove_entry(id)).collect(),
+                ids.iter().filter_map(|id| store.check(node.as_str(), id.as_str())).collect(),
+            ),
+            None => (std::mem::take(&mut after), store.checks_of(node.as_str()).collect()),
+        };
+
+        for check in current.into_iter().filter(|check| check.status != PASSING) {
+            let id = Name::of(&check.id);
+            let since = match before.remove(&id) {
                 // The first result is an event even if it confirms the initial status.
                 Some((old, since))
                     if old.status == check.status && (!awaits_result(&old) || check.output.is_empty()) =>
@@ -224,7 +271,7 @@ impl ActivityLog {
                     now
                 }
             };
-            after.insert(check.id.clone(), (Arc::clone(check), since));
+            after.insert(id, (Arc::clone(check), since));
         }
         for (old, _) in before.values() {
             let kind = match (Fault::of(old), store.check(&old.node, &old.id).is_some()) {
@@ -370,8 +417,10 @@ mod tests {
         let check =
             Check { node: "a".into(), id: id.into(), status: status.into(), output: output.into(), ..Check::default() };
         let registration = Registration { node, checks: vec![check], ..Registration::default() };
-        let applied = store.apply(index, Command::Register(Box::new(registration)));
-        log.observe(store, Some(Duration::from_secs(index.0)), Vec::new(), &applied.touched);
+        let command = Command::Register(Box::new(registration));
+        let checks = ActivityLog::checks(store, &command);
+        let applied = store.apply(index, command);
+        log.observe(store, Some(Duration::from_secs(index.0)), Vec::new(), checks.as_ref(), &applied.touched);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::Agent;
 use super::activity_log::ActivityLog;
 use super::calls::{Answered, Caller, OpenCall, Stage};
 use super::raft_view::RaftView;
+use super::restored_nodes::RestoredNodes;
 use crate::agent::services::events;
 use crate::api::history::Answer;
 use crate::api::load::{self, Cost};
@@ -52,10 +53,15 @@ impl Agent {
         // 4. Each blocked query is evaluated once, no matter how many entries woke it. All reads share one read-index
         //    round.
         self.recheck_tokens();
-        self.advance_woken();
+        let is_paused = self.calls.poll_pause(self.cx.now);
+        if !is_paused {
+            self.advance_woken();
+        }
         self.raft.begin_requested_round();
         self.advance_confirmed();
-        self.advance_queued();
+        if !is_paused {
+            self.advance_queued();
+        }
         self.copies.poll(&mut self.cx);
         self.perform_actions();
 
@@ -173,7 +179,8 @@ impl Agent {
                 // No call can have proposed a no-op entry.
                 Err(Error::LeadershipLost)
             }
-            Payload::Configuration(_) => {
+            Payload::Configuration(members) => {
+                self.membership.handle_configuration(self.cx.now, members);
                 self.store.note_applied(entry.index);
                 Ok(Response::Done(true))
             }
@@ -212,12 +219,14 @@ impl Agent {
         }
 
         self.leadership.note_command(&self.cx, &self.membership.gossip, &command);
+        self.restored.note_command(&command, &self.store);
         if let Some(changes) = &mut self.change_journal {
             changes.note_command(&command);
         }
 
         // The command may overwrite these values, so take them first.
         let holders = ActivityLog::holders(&self.store, &command);
+        let checks = ActivityLog::checks(&self.store, &command);
         let may_replace_store =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
         if may_replace_store {
@@ -232,6 +241,9 @@ impl Agent {
             self.quota.note_upgrade(&self.store);
         }
         let has_restored = self.store.restored_at() != restored_at;
+        if has_restored {
+            self.restored = RestoredNodes::new(self.cx.now, &self.membership.gossip, &self.store);
+        }
         if has_restored && self.raft.is_leader() {
             events::announce_restore(&self.cx, &mut self.membership.gossip, &mut self.rng);
             // Gossip sends the event when its timer runs, so make the timers run again.
@@ -242,7 +254,8 @@ impl Agent {
         // Most writes change one key and no lock, which the activity log does not record.
         let is_plain_write = holders.is_empty() && matches!(applied.touched[..], [StoreChange::Key(_)]);
         if !is_plain_write {
-            self.activity_log.observe(&self.store, self.cx.config.time_of_day(self.cx.now), holders, &applied.touched);
+            let now = self.cx.config.time_of_day(self.cx.now);
+            self.activity_log.observe(&self.store, now, holders, checks.as_ref(), &applied.touched);
         }
         if has_restored {
             let now = self.cx.config.time_of_day(self.cx.now);

@@ -8,6 +8,9 @@ use crate::gossip::State;
 use crate::peers::rpc::Body;
 use crate::status::{Condition, Inspection, Kind, Level, advertises};
 
+/// The maximum number of nodes that the leader names because of their restored sessions. The names travel in its tags.
+const NAMED_NODES: usize = 3;
+
 impl Agent {
     /// Returns this agent's problems as of the last [`Incoming::Inspection`](crate::io::Incoming::Inspection).
     #[must_use]
@@ -18,6 +21,7 @@ impl Agent {
     pub(super) fn handle_inspection(&mut self, inspection: &Inspection) {
         self.check_server_ports();
         self.query_service_count();
+        self.query_removed_members();
 
         let mut conditions = inspection.conditions();
         // A cause that lies elsewhere could make all client agents gossip these conditions at once.
@@ -37,6 +41,7 @@ impl Agent {
                 conditions.push(Condition::new(Level::Warning, Kind::HiddenServices));
             }
             conditions.extend(self.gossip_port_condition());
+            conditions.extend(self.session_conditions());
         } else {
             conditions.extend(self.catalog_condition());
         }
@@ -73,6 +78,18 @@ impl Agent {
             return None;
         };
         Some(Condition { level, kind: Kind::GossipPort, detail: self.cx.config.gossip.address.to_string() })
+    }
+
+    /// Returns the leader's warnings about restored sessions that may belong to replaced machines.
+    fn session_conditions(&mut self) -> Vec<Condition> {
+        let mut nodes = self.restored.with_doubtful_sessions(&self.membership.gossip, &self.store);
+        if !self.raft.is_leader() {
+            return Vec::new();
+        }
+        let mut details: Vec<String> = nodes.by_ref().take(NAMED_NODES).cloned().collect();
+        details.extend(nodes.next().map(|_| String::new()));
+        let warning = |detail| Condition { level: Level::Warning, kind: Kind::RestoredSessions, detail };
+        details.into_iter().map(warning).collect()
     }
 
     /// Runs a round of queries to the server ports, if one is due.

@@ -13,6 +13,7 @@ use crate::disk::file::JobOutcome;
 use crate::error::CommitFailure;
 use crate::id::{JobId, PeerId};
 use crate::io::{Notice, ServerEvent};
+use crate::peers::link::{Author, Sender};
 use crate::raft::ChangeError;
 use crate::state::snapshot::Snapshot;
 use crate::state::store::StoreChange;
@@ -24,8 +25,15 @@ impl Agent {
             match action {
                 Action::Reply(ticket, reply) => self.calls.reply(ticket, reply),
                 Action::Call(purpose, call) => {
+                    let is_own_write =
+                        matches!(purpose, InternalCall::Registrations(_)) && call.request.read_options().is_none();
+                    let us = Sender { id: self.cx.config.id, address: self.cx.config.gossip.address };
                     let caller = self.begin_internal_call(purpose);
-                    self.admit(caller, call, Arrival::default());
+                    self.admit(
+                        caller,
+                        call,
+                        Arrival { author: is_own_write.then_some(Author::Agent(us)), ..Arrival::default() },
+                    );
                 }
                 Action::ReportChecks { number, report } => {
                     let caller = self.begin_internal_call(InternalCall::Registrations(number));
@@ -172,8 +180,9 @@ impl Agent {
         self.membership.observe_catalog(self.cx.now, &self.store);
         let raft = RaftView::new(&self.raft);
         let membership = &mut self.membership;
+        let holders = &membership.holders;
         for proposal in
-            self.leadership.reconcile(&mut self.cx, &raft, &mut membership.gossip, &membership.holders, &self.store)
+            self.leadership.reconcile(&mut self.cx, &raft, &mut membership.gossip, holders, &self.restored, &self.store)
         {
             let result = match &proposal {
                 Proposal::Command(command) => match self.prepare_takeover(command, None) {

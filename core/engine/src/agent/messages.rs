@@ -9,7 +9,7 @@ use super::context::Origin;
 use super::raft_view::RaftView;
 use crate::api::Kind;
 use crate::id::PeerId;
-use crate::peers::link::{Sender, Signal, WriteNote};
+use crate::peers::link::{Author, Sender, Signal, WriteNote};
 use crate::peers::packet::{Audit, Header, Notes};
 use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome, LeaderInfo};
 use crate::peers::wire::Malformed;
@@ -94,11 +94,17 @@ impl Agent {
                 self.note_address(id, address, None);
             }
             Body::Moved { .. } => {}
-            Body::CancelForward { id, origin } => self.hang_up(caller(origin, id)),
+            Body::CancelForward { id, origin } => {
+                self.calls.uploads.note_sign_of_life(caller(origin, id));
+                self.hang_up(caller(origin, id));
+            }
             Body::LeaderQuery => match signal {
                 Some(Signal::Probe(probe)) => self.calls.probes.push((caller(probe.run_id, probe.up_to), *probe)),
                 Some(Signal::Pull { run_id, call, chunks }) => self.handle_pull(caller(*run_id, *call), chunks),
-                Some(Signal::ServiceQuery { .. }) if remote => {}
+                Some(Signal::ServiceQuery { .. } | Signal::RemovalQuery(_)) if remote => {}
+                Some(Signal::RemovalQuery(names)) => {
+                    self.send_removed_members(Sender { id: from, address }, knows, names);
+                }
                 Some(Signal::ServiceQuery { node, version }) => {
                     self.send_service_count(Sender { id: from, address }, knows, node, *version);
                 }
@@ -118,6 +124,7 @@ impl Agent {
         let (staleness, report) = match signal {
             Some(Signal::Status(staleness, report)) => (Some(*staleness), report.as_ref()),
             Some(Signal::ServiceCount { count, version }) => return self.handle_service_count(*count, *version),
+            Some(Signal::Removed(names)) => return self.membership.handle_removed(self.cx.now, names),
             _ => (None, None),
         };
         self.diagnosis.server_ports.handle_answer(from, leader.is_some());
@@ -204,11 +211,13 @@ impl Agent {
             let is_write = matches!(forward.call.request.kind(), Kind::Write);
             let write = notes.write.filter(|_| is_write).and_then(Tracked::received);
             let is_report = matches!(signal, Some(Signal::CheckReport));
-            let relayed_for = match signal {
-                Some(Signal::Relayed(sender)) if self.raft.members().is_member(from) => Some(*sender),
+            let may_relay = || self.raft.members().is_member(from);
+            let author = match signal {
+                Some(Signal::Relayed(sender)) if may_relay() => Some(Author::Via(*sender)),
+                Some(Signal::OwnWrite(sender)) if sender.id == from || may_relay() => Some(Author::Agent(*sender)),
                 _ => None,
             };
-            self.admit(caller, forward.call, Arrival { asked_in: term, write, is_report, relayed_for });
+            self.admit(caller, forward.call, Arrival { asked_in: term, write, is_report, author });
         }
     }
 

@@ -25,6 +25,7 @@
 //! | `messages.rs` | messages from other agents |
 //! | `handover.rs` | replaces a leader whose gossip does not work |
 //! | `service_counts.rs` | compares the number of this node's services with the catalog's |
+//! | `removed_members.rs` | finds the saved members that the cluster has removed |
 //! | `machines.rs` | polls the state machines and performs their actions |
 //! | `founding.rs` | starts a new cluster's log, empty or from a snapshot |
 //! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
@@ -58,7 +59,9 @@ mod own_log;
 mod peers;
 mod quota;
 mod raft_view;
+mod removed_members;
 mod replication;
+mod restored_nodes;
 mod service_counts;
 mod services;
 mod serving;
@@ -86,6 +89,7 @@ use own_log::OwnLog;
 use peers::Peers;
 use quota::QuotaKeeper;
 use raft_view::RaftView;
+use restored_nodes::RestoredNodes;
 use services::Services;
 use storage::Storage;
 use uuid::Uuid;
@@ -133,6 +137,7 @@ pub struct Agent {
     copies: Copies,
     membership: Membership,
     leadership: Leadership,
+    restored: RestoredNodes,
     storage: Storage,
     services: Services,
     access: Access,
@@ -254,6 +259,7 @@ impl Agent {
             copies: Copies::default(),
             membership,
             leadership: Leadership::default(),
+            restored: RestoredNodes::default(),
             storage,
             services,
             access: Access::default(),
@@ -327,6 +333,10 @@ impl Agent {
             Incoming::ReconnectTimeout(timeout) => {
                 self.cx.now = self.cx.now.max(now);
                 self.membership.advertise_reconnect_timeout(&self.cx, timeout);
+                self.dispatch(now, Input::Timeout, None);
+            }
+            Incoming::Backlog(is_full) => {
+                self.calls.set_backlog(now, is_full);
                 self.dispatch(now, Input::Timeout, None);
             }
             Incoming::Drain => {
@@ -496,10 +506,10 @@ impl Agent {
         (self.calls.blocked_len(), self.calls.busy_len())
     }
 
-    /// Returns whether expensive reads wait for a later batch, for checkers.
+    /// Returns whether expensive reads or woken queries wait for a later batch, for checkers.
     #[must_use]
     pub fn has_queued_reads(&self) -> bool {
-        self.calls.has_queued()
+        self.calls.has_queued() || self.calls.has_woken()
     }
 
     /// Returns the number of open calls that the agent itself has made, for checkers.

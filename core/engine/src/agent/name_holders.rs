@@ -120,6 +120,11 @@ impl NameHolders {
         self.holders.get(name).map(|holders| holders.current.as_str())
     }
 
+    /// Returns whether this server has seen another agent replace the one with this ID.
+    pub(super) fn is_former(&self, name: &Name, id: &str) -> bool {
+        self.holders.get(name).is_some_and(|holders| holders.former.iter().any(|former| former == id))
+    }
+
     /// Returns the ID of the replaced agent, if the name's replacement is open.
     pub(super) fn previous_id(&self, name: &Name) -> Option<&str> {
         self.open.get(name).map(|replacement| replacement.previous_id.as_str())

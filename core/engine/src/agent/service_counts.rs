@@ -3,7 +3,6 @@
 use super::Agent;
 use crate::id::PeerId;
 use crate::peers::link::{Sender, Signal};
-use crate::peers::rpc::Body;
 use crate::protocol::Protocol;
 use crate::services::registrations::count_services;
 
@@ -19,22 +18,17 @@ impl Agent {
             return;
         }
 
-        let router = &self.membership.router;
-        let server = router.leader().map(|leader| leader.id).or_else(|| router.relay());
-        if let Some(server) = server.filter(|id| self.cx.reads(*id) >= Protocol::V13) {
+        if let Some(server) = self.server_to_query(Protocol::V13) {
             let query = Signal::ServiceQuery { node: config.name.clone(), version };
-            let position = self.cx.output_position();
-            self.send(server, Body::LeaderQuery);
-            self.cx.amend(position, |header| header.signal = Some(query.clone()));
+            self.send_query(server, &query);
         }
     }
 
-    /// Answers a client agent's query. The agent repeats a query that gets no answer.
+    /// Answers a client agent's query.
     pub(super) fn send_service_count(&mut self, to: Sender, knows: Protocol, node: &str, version: u64) {
-        let Some(count) = self.service_count(to.id, node) else { return };
-        let position = self.cx.output_position();
-        self.cx.reply_to(to.id, to.address, knows, Body::LeaderReply(None));
-        self.cx.amend(position, |header| header.signal = Some(Signal::ServiceCount { count, version }));
+        if let Some(count) = self.service_count(to.id, node) {
+            self.answer_query(to, knows, &Signal::ServiceCount { count, version });
+        }
     }
 
     pub(super) fn handle_service_count(&mut self, count: u64, version: u64) {
@@ -43,8 +37,8 @@ impl Agent {
 
     /// Returns the number of a node's services, or `None` if the node is not `agent`'s or the store is stale.
     fn service_count(&self, agent: PeerId, node: &str) -> Option<u64> {
-        let is_current = self.raft.staleness(self.cx.now) < self.cx.config.raft.election_timeout;
         let is_own = self.store.node(node).is_some_and(|node| node.id == agent.0.to_string());
-        (is_current && is_own).then(|| count_services(self.store.services_of(node).map(|service| &**service)))
+        (is_own && self.has_current_catalog())
+            .then(|| count_services(self.store.services_of(node).map(|service| &**service)))
     }
 }

@@ -548,7 +548,8 @@ impl Response {
     }
 
     /// Returns the number of store rows in the result, or `None` if the result does not consist of rows.
-    pub(crate) fn rows(&self) -> Option<usize> {
+    #[must_use]
+    pub fn rows(&self) -> Option<usize> {
         Some(match self {
             Self::KvEntries(read) => read.value.len(),
             Self::KvKeys(read) => read.value.len(),

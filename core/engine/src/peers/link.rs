@@ -64,6 +64,12 @@ pub(crate) enum Signal {
     ServiceCount { count: u64, version: u64 },
     /// Names the agent whose registration or new session a follower relays to the leader, from protocol 13.
     Relayed(Sender),
+    /// Marks a forwarded write as one of an agent's anti-entropy, from protocol 14. It has that agent's gossip address.
+    OwnWrite(Sender),
+    /// Asks which of these saved members the cluster has removed. It replaces a leader query, from protocol 14.
+    RemovalQuery(Vec<String>),
+    /// Answers a [`RemovalQuery`](Self::RemovalQuery) with the removed members. It replaces a leader reply.
+    Removed(Vec<String>),
 }
 
 /// The agent of this datacenter at which a request has originated.
@@ -71,6 +77,22 @@ pub(crate) enum Signal {
 pub(crate) struct Sender {
     pub(crate) id: PeerId,
     pub(crate) address: SocketAddr,
+}
+
+/// The origin of a request that writes to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Author {
+    /// A client of this agent. Before protocol 14, it may also be the agent itself.
+    Via(Sender),
+    /// This agent's anti-entropy. The address is the agent's gossip address.
+    Agent(Sender),
+}
+
+impl Author {
+    pub(crate) const fn sender(self) -> Sender {
+        let (Self::Via(sender) | Self::Agent(sender)) = self;
+        sender
+    }
 }
 
 /// The members that answer a server's gossip pings. A greater reach makes a better leader.

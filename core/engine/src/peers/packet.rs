@@ -40,6 +40,7 @@ impl Header {
                 | Signal::ServiceCount { .. }
                 | Signal::Relayed(_),
             ) => Protocol::V13,
+            Some(Signal::OwnWrite(_) | Signal::RemovalQuery(_) | Signal::Removed(_)) => Protocol::V14,
             _ => Protocol::V11,
         }
     }

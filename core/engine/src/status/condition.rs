@@ -109,6 +109,8 @@ kinds! {
     ServerPort = 'n', "server-port", "Server port";
     /// The agent's node has services that the agent does not have, and that its token cannot read.
     HiddenServices = 'j', "hidden-services", "Leftover services";
+    /// A restored snapshot has sessions of a node whose agent now has another ID.
+    RestoredSessions = 'k', "restored-sessions", "Restored sessions";
 }
 
 /// A current problem of one agent. The most important conditions sort first.
@@ -119,7 +121,7 @@ pub struct Condition {
     pub level: Level,
     /// The type.
     pub kind: Kind,
-    /// A certificate's expiry in Unix seconds, a datacenter's or server's name, a quota in bytes, addresses that are
+    /// A certificate's expiry in Unix seconds, a datacenter's or node's name, a quota in bytes, addresses that are
     /// separated by spaces, or an empty string.
     pub(crate) detail: String,
 }

@@ -45,7 +45,7 @@ tests! {
     quota_default: value, small_server, upgrade * 2, restores * 2, restored_suspension, soft_limits;
     rate_classes: floods;
     rates: buckets, internal_calls;
-    reply_budget: long_waits, stalled_receiver, whole_replies;
+    reply_budget: long_waits, stalled_receiver, parked_result, whole_replies;
     rerouting: outcomes, confirmations;
     settlement: lost_reply * 2, lost_request * 2, own_errors * 2, full_followers, old_servers;
     sizes: boundaries;

@@ -82,7 +82,7 @@ pub(super) fn long_waits(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a silent receiver holds the budget for ten seconds in total. The waiting agent has an older protocol, and
+/// Checks that a silent receiver holds the budget for a second in total. The waiting agent has an older protocol, and
 /// gets no other chunks that would extend its deadline.
 pub(super) fn stalled_receiver(rng: &mut Rng) -> CheckOutcome {
     let mut cluster = Cluster::start(rng, Shape::of(1, 2), |config| {
@@ -97,7 +97,27 @@ pub(super) fn stalled_receiver(rng: &mut Rng) -> CheckOutcome {
     cluster.silent = Some(OTHER);
 
     let id = cluster.send(CLIENT, Call::new(read()));
-    expect_success(&mut cluster, id, millis(10_000))
+    expect_success(&mut cluster, id, millis(1_000))
+}
+
+/// Checks that the large result of a write yields like a read, and still reaches its receiver when that returns.
+pub(super) fn parked_result(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = Cluster::start(rng, Shape::of(1, 2), |_| {})?;
+    prepare(&mut cluster, SERVER, SERVER)?;
+    cluster.must(OTHER, put("small", 1))?;
+
+    cluster.intercepts = Some(|sent| sent.from == OTHER && !matches!(sent.envelope.body, Body::Forward(_)));
+    let writing = cluster.send(OTHER, Call::new(transaction([op(Verb::Set, "w", 1), op(Verb::Get, "k", 0)])));
+    let reading = cluster.send(CLIENT, Call::new(read()));
+    expect_success(&mut cluster, reading, millis(1_000))?;
+
+    cluster.intercepts = None;
+    cluster.sent.clear();
+    let (_, reply) = cluster.wait(writing)?;
+    let has_value = matches!(&reply, Ok(Response::Txn(outcome)) if outcome.results.len() == 2);
+    require!(has_value, "reply-budget/result-kept", "the write has ended with {:?}", reply.err());
+    same!("reply-budget/no-resend", cluster.forwards().count(), 0, "the settlements of a parked result");
+    Ok(())
 }
 
 /// Checks that an agent without chunks gets each reply once, one after another, although it resends its calls.

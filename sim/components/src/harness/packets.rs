@@ -112,6 +112,13 @@ pub(crate) enum Signal {
         id: PeerId,
         address: SocketAddr,
     },
+    /// An addition of protocol 14.
+    OwnWrite {
+        id: PeerId,
+        address: SocketAddr,
+    },
+    RemovalQuery(Vec<String>),
+    Removed(Vec<String>),
 }
 
 /// The members that answer a server's gossip, from protocol 13.

@@ -15,7 +15,7 @@ use crate::quiet::{client, three_servers};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 /// Creates a default session as soon as the agent can.
-fn create_session(cluster: &mut Cluster, host: u64) -> SessionId {
+pub(super) fn create_session(cluster: &mut Cluster, host: u64) -> SessionId {
     for _ in 0..200 {
         match cluster.ask(host, session::Request::Create(session::NewSession::default())) {
             Ok(Response::SessionCreated(id)) => return id,
@@ -26,7 +26,7 @@ fn create_session(cluster: &mut Cluster, host: u64) -> SessionId {
 }
 
 /// Starts three servers and the client agent `n9`, which has a session.
-fn with_holder(seed: u64) -> (Cluster, SessionId) {
+pub(super) fn with_holder(seed: u64) -> (Cluster, SessionId) {
     let mut cluster = three_servers(seed);
     cluster.start(client(9));
     cluster.join(9, 1);
@@ -36,7 +36,7 @@ fn with_holder(seed: u64) -> (Cluster, SessionId) {
 }
 
 /// Starts an agent with the name `n9` and another ID.
-fn start_namesake(cluster: &mut Cluster, host: u64) {
+pub(super) fn start_namesake(cluster: &mut Cluster, host: u64) {
     cluster.start(Config { name: "n9".into(), id: peer_id(8), ..client(host) });
     cluster.join(host, 1);
 }
@@ -53,7 +53,7 @@ fn write_node_id(cluster: &mut Cluster, id: String) {
     assert_eq!(cluster.ask(1, catalog::Request::Register(Box::new(registration))), DONE);
 }
 
-fn status_at(cluster: &mut Cluster, host: u64) -> Option<MemberStatus> {
+pub(super) fn status_at(cluster: &mut Cluster, host: u64) -> Option<MemberStatus> {
     let Ok(Response::Members(members)) = cluster.ask(host, agent::Request::Members { wan: false }) else {
         panic!("no members")
     };

@@ -31,6 +31,14 @@ fn replaced_machine_loses_its_sessions() {
 }
 
 #[test]
+fn replaced_machine_that_returns_harms_nobody() {
+    for is_paused in sweep(vec![true], vec![false, true]) {
+        let faults = format!(r#"{{ "at": "10s", "comeback": true, "is_paused": {is_paused} }}"#);
+        passes(3, "mixed", "40s", &faults, "casualty/session-ends");
+    }
+}
+
+#[test]
 fn machine_that_stays_down_after_a_blackout_fails() {
     passes(sweep(1, 3), "mixed", "63s", r#"{ "at": "10s", "blackout": "AGENT", "for": "53s" }"#, "casualty/node-fails");
 }

@@ -75,11 +75,14 @@ use crate::state::authorize;
 use crate::state::store::StoreChange;
 use crate::state::view::read::Seen;
 use crate::state::watch::{Interest, StreamWatch, Watches};
-use crate::time::{Deadlines, Instant};
+use crate::time::{Deadlines, Duration, Instant};
 
 /// The sentinel term for a forwarded call that any server may handle. Calls that need the leader carry the leader's
 /// term instead.
 pub(super) const ANY_SERVER: Term = Term(0);
+
+/// The longest time for which a backlog of replies delays other reads.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// A queued read that has been handed to a background task. The call stays in the queue. Other reads that need a task
 /// wait until this one finishes, and shorter reads overtake them.
@@ -158,6 +161,8 @@ pub(super) struct Calls {
     /// The call that was last taken from `woken`. The search for the next call starts after it, which serves the calls
     /// in round-robin order.
     last_woken: Ticket,
+    /// The time until which woken and queued calls wait, because the driver has a backlog of replies.
+    paused_until: Option<Instant>,
     /// The replies produced during the current batch of inputs. The agent publishes the updated view of its state
     /// before it sends them.
     replies: Vec<Answered>,
@@ -189,7 +194,7 @@ impl Calls {
             asked_in,
             write,
             is_report,
-            relayed_for,
+            author,
             rate_charge,
         } = new;
         let ticket = self.last.next();
@@ -213,7 +218,7 @@ impl Calls {
             rate_charge,
             write,
             is_report,
-            relayed_for: relayed_for.map(Box::new),
+            author: author.map(Box::new),
             awaits_catalog: false,
             settle_until: None,
             download: None,
@@ -513,7 +518,22 @@ impl Calls {
 
     /// Returns whether woken or queued calls remain for another batch.
     pub(super) fn has_more(&self) -> bool {
-        !self.woken.is_empty() || self.has_queued() && self.next_queued().is_some()
+        (self.has_woken() || self.has_queued() && self.next_queued().is_some()) && self.paused_until.is_none()
+    }
+
+    pub(super) fn has_woken(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    /// Pauses the woken and queued calls, or resumes them.
+    pub(super) fn set_backlog(&mut self, now: Instant, is_full: bool) {
+        self.paused_until = is_full.then(|| now + MAX_PAUSE);
+    }
+
+    /// Returns whether the woken and queued calls must wait. Ends a pause that has lasted too long.
+    pub(super) fn poll_pause(&mut self, now: Instant) -> bool {
+        self.paused_until.take_if(|until| *until <= now);
+        self.paused_until.is_some()
     }
 
     /// Returns whether any caller is waiting for an in-flight write.
@@ -643,7 +663,7 @@ impl Calls {
         } else {
             let tokens = Instant::earlier(self.tokens.poll_timeout(), self.permissions.poll_timeout());
             let calls = Instant::earlier(self.deadlines.next(), self.links.poll_timeout());
-            let calls = Instant::earlier(calls, self.transfers_due);
+            let calls = Instant::earlier(calls, Instant::earlier(self.transfers_due, self.paused_until));
             Instant::earlier(calls, Instant::earlier(tokens, self.replica_lag.poll_timeout()))
         }
     }

@@ -13,7 +13,7 @@ use crate::api::event::Event;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Request, exec};
 use crate::id::{CallId, Index, InternalCallId, PeerId, Round, Term};
-use crate::peers::link::Sender;
+use crate::peers::link::Author;
 use crate::protocol::Protocol;
 use crate::raft::Position;
 use crate::rules::acl::Authority;
@@ -113,8 +113,7 @@ pub(crate) struct Arrival {
     pub(crate) asked_in: Option<Term>,
     pub(crate) write: Option<Tracked>,
     pub(crate) is_report: bool,
-    /// The agent on whose behalf a follower has forwarded the call.
-    pub(crate) relayed_for: Option<Sender>,
+    pub(crate) author: Option<Author>,
 }
 
 /// The values that a call starts with. [`OpenCall`] describes the fields.
@@ -128,7 +127,7 @@ pub(crate) struct NewCall {
     pub(crate) asked_in: Option<Term>,
     pub(crate) write: Option<Tracked>,
     pub(crate) is_report: bool,
-    pub(crate) relayed_for: Option<Sender>,
+    pub(crate) author: Option<Author>,
     pub(crate) rate_charge: Option<RateCharge>,
 }
 
@@ -169,8 +168,8 @@ pub(crate) struct OpenCall {
     pub(crate) write: Option<Tracked>,
     /// Whether the call is an agent's report of check results (see `serving/check_reports.rs`).
     pub(crate) is_report: bool,
-    /// The agent on whose behalf a follower has forwarded the call.
-    pub(crate) relayed_for: Option<Box<Sender>>,
+    /// The origin of a write that anti-entropy has sent, or that a follower has relayed.
+    pub(crate) author: Option<Box<Author>>,
     /// Whether a successful reply is withheld, because the call's change is on its way to the catalog.
     pub(crate) awaits_catalog: bool,
     /// The time after which this agent no longer settles a write. The first attempt with an ID sets it.

@@ -50,6 +50,7 @@ use super::context::Context;
 use crate::agent::action::Action;
 use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
+use crate::agent::restored_nodes::RestoredNodes;
 use crate::api::acl::Replication;
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::operator::Health;
@@ -60,7 +61,7 @@ use crate::gossip::{Gossip, Member, Name, Status};
 use crate::id::{Index, PeerId, Term};
 use crate::identity;
 use crate::io::{Notice, ServerEvent};
-use crate::peers::link::Sender;
+use crate::peers::link::Author;
 use crate::peers::pool_view::PoolView;
 use crate::peers::server_info::ServerInfo;
 use crate::protocol::Protocol;
@@ -266,14 +267,16 @@ impl Leadership {
         raft: &RaftView<'_>,
         gossip: &mut Gossip,
         holders: &NameHolders,
+        restored: &RestoredNodes,
         store: &Store,
     ) -> Vec<Proposal> {
         let Some(tasks) = &mut self.tasks else { return Vec::new() };
         let pings = PingContext { now: cx.now, config: &cx.config, raft, holders };
         tasks.reconcile.check_verdicts(pings, gossip);
         let needed = tasks.upgrade.needed(store);
-        let corrections =
-            tasks.reconcile.poll(cx.now, ReconcileContext { config: &cx.config, raft, gossip, holders, store, needed });
+        let corrections = tasks
+            .reconcile
+            .poll(cx.now, ReconcileContext { config: &cx.config, raft, gossip, holders, restored, store, needed });
         // Begin to check the verdicts that this pass has found.
         tasks.reconcile.check_verdicts(pings, gossip);
 
@@ -343,11 +346,11 @@ impl Leadership {
     pub(super) fn decide_takeover(
         &mut self,
         command: &Command,
-        sender: Option<Sender>,
+        author: Option<Author>,
         cx: TakeoverContext<'_>,
     ) -> Decision {
         // Without tasks, this server was elected in the current batch.
-        self.tasks.as_mut().map_or(Decision::Wait, |tasks| tasks.reconcile.decide_takeover(command, sender, cx))
+        self.tasks.as_mut().map_or(Decision::Wait, |tasks| tasks.reconcile.decide_takeover(command, author, cx))
     }
 
     /// Sets the start of the TTL if `command` writes an expiring key.

@@ -4,7 +4,8 @@
 //! handles failed servers. In the catalog, each live agent has a node with a passing check, and each server also has
 //! the `consul` service. A failed agent's check is set to critical, once [`Verdicts`] has confirmed the failure. If
 //! an agent has left or was reaped, its node is deregistered. A saved member that stays unseen after a restart fails
-//! after a longer confirmation, and is no reason to remove a node or a server.
+//! after a longer confirmation, and is no reason to remove a node or a server. After a restore into a running pool, a
+//! node whose agent the pool lacks fails after the same time.
 //!
 //! The task proposes only the differences, so an idle cluster writes nothing. A member is checked whenever it changes,
 //! and a full pass checks all members once a minute. A pass starts only after the proposals of the previous pass are
@@ -19,13 +20,14 @@ use super::takeovers::{Decision, TakeoverContext, Takeovers, awaits_rival};
 use super::verdicts::{PingContext, Verdicts};
 use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
+use crate::agent::restored_nodes::RestoredNodes;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
 use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHECK_NAME, SERF_FAILED, SERVER_SERVICE};
 use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
 use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
-use crate::peers::link::Sender;
+use crate::peers::link::Author;
 use crate::peers::pool_view::UNSEEN_GRACE;
 use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
@@ -100,6 +102,10 @@ pub(super) struct Reconcile {
     refused: BTreeSet<String>,
     /// The nodes whose agents are missing from the pool. Each value is the time when the agent went missing.
     missing: BTreeMap<String, Instant>,
+    /// The time from which the missing nodes of a restored snapshot fail, if they do so before their removal.
+    restored_fail_at: Option<Instant>,
+    /// The same time, until it has passed.
+    restored_timer: Option<Instant>,
     /// Members that were reaped in this term, with their IDs if they were servers.
     reaped: BTreeMap<String, Option<PeerId>>,
     reported: BTreeSet<String>,
@@ -118,6 +124,7 @@ pub(super) struct ReconcileContext<'a> {
     pub(super) raft: &'a RaftView<'a>,
     pub(super) gossip: &'a Gossip,
     pub(super) holders: &'a NameHolders,
+    pub(super) restored: &'a RestoredNodes,
     pub(super) store: &'a Store,
     /// The protocol version that a server must support before the leader adds it to the cluster.
     pub(super) needed: Protocol,
@@ -142,6 +149,8 @@ impl Reconcile {
             tried: BTreeMap::new(),
             refused: BTreeSet::new(),
             missing: BTreeMap::new(),
+            restored_fail_at: None,
+            restored_timer: None,
             reaped: BTreeMap::new(),
             reported: BTreeSet::new(),
             restored_at: None,
@@ -183,6 +192,7 @@ impl Reconcile {
 
     pub(super) fn poll_timeout(&self) -> Instant {
         let due = Instant::earlier(self.verdicts.poll_timeout(), self.ephemeral.poll_timeout());
+        let due = Instant::earlier(due, self.restored_timer);
         due.map_or(self.next_full, |due| due.min(self.next_full))
     }
 
@@ -196,16 +206,19 @@ impl Reconcile {
     pub(super) fn decide_takeover(
         &mut self,
         command: &Command,
-        sender: Option<Sender>,
+        author: Option<Author>,
         cx: TakeoverContext<'_>,
     ) -> Decision {
-        self.takeovers.decide(command, sender, &mut self.verdicts, cx)
+        self.takeovers.decide(command, author, &mut self.verdicts, cx)
     }
 
     /// Returns the corrections that are due.
     pub(super) fn poll(&mut self, now: Instant, cx: ReconcileContext<'_>) -> Vec<Correction> {
         let ReconcileContext { raft, store, .. } = cx;
         self.due.extend(std::iter::from_fn(|| self.ephemeral.pop_due(now)));
+        if self.restored_timer.take_if(|at| *at <= now).is_some() {
+            self.due.extend(self.missing.keys().cloned());
+        }
         // Wait if the store may still lack entries from earlier leaders or from the previous pass.
         if !raft.is_caught_up || store.index() < self.proposed {
             if self.next_full <= now {
@@ -220,6 +233,11 @@ impl Reconcile {
         }
         // This also makes a new leader's first pass a full one.
         let restored = self.restored_at.replace(store.restored_at()) != Some(store.restored_at());
+        if restored {
+            let recent = cx.restored.into_running_pool.filter(|at| now.since(*at) < MISSING_FOR);
+            self.restored_fail_at = recent.map(|at| (at + UNSEEN_GRACE).max(self.elected + MIN_UNSEEN_GRACE));
+            self.restored_timer = self.restored_fail_at;
+        }
         let mut corrections = Vec::new();
         if self.next_full <= now || restored {
             self.next_full = now + FULL_PASS_INTERVAL;
@@ -362,8 +380,16 @@ impl Reconcile {
             return deregister(store, name, None).filter(|_| !has_namesake(name, gossip));
         }
 
+        let Some(unseen) = gossip.listed_member(name) else {
+            let is_overdue = self.missing.contains_key(name) && self.restored_fail_at.is_some_and(|at| at <= now);
+            let is_restored = serf_check(store, name).is_some_and(|check| check.modify_index < store.restored_at());
+            return store.node(name).filter(|_| is_overdue && is_restored).and_then(|node| fail_node(node, store));
+        };
+        if is_imported(unseen) {
+            return None;
+        }
+
         // The saved list may be older than the node's removal, so an unseen member never creates a node or a check.
-        let unseen = gossip.listed_member(name).filter(|member| !is_imported(member))?;
         let command = serf_check(store, name).and_then(|_| failed(unseen, store));
         if command.is_none() {
             self.verdicts.forget(name);
@@ -502,7 +528,7 @@ fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
 }
 
 fn serf_check<'a>(store: &'a Store, name: &str) -> Option<&'a Arc<Check>> {
-    store.checks_of(name).find(|check| check.id == SERF_CHECK_ID)
+    store.check(name, SERF_CHECK_ID).filter(|check| check.id == SERF_CHECK_ID)
 }
 
 fn has_check(store: &Store, wanted: &Check) -> bool {
@@ -588,13 +614,18 @@ fn stays_failed(member: &Member, store: &Store) -> bool {
 
 /// Returns the command that sets a failed member's check to critical, or `None` if it is already critical.
 fn failed(member: &Member, store: &Store) -> Option<Command> {
-    let name = member.name.as_str();
-    let check = check(name, false);
+    match store.node(member.name.as_str()) {
+        Some(known) => fail_node(known, store),
+        None => fail_node(&node(member, None), store),
+    }
+}
+
+fn fail_node(node: &Node, store: &Store) -> Option<Command> {
+    let check = check(&node.name, false);
     if has_check(store, &check) {
         return None;
     }
-    let node = store.node(name).map_or_else(|| node(member, None), |known| Node::clone(known));
-    Some(Command::Register(Box::new(Registration { node, service: None, checks: vec![check] })))
+    Some(Command::Register(Box::new(Registration { node: node.clone(), service: None, checks: vec![check] })))
 }
 
 /// Adds the gossip health check to the first registration of an agent's node. `caller` is the agent that sent the

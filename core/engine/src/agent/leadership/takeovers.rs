@@ -1,4 +1,4 @@
-//! Decides what happens to a node's sessions when another agent takes the node's name.
+//! Decides which agent may write a node, and what happens to the node's sessions when another agent takes its name.
 //!
 //! The sessions that depend on `serfHealth` end *before* the log gives the node the newcomer's ID, and the newcomer's
 //! sessions wait for that ID. The catalog thus tells the next leader whether any work remains.
@@ -10,6 +10,9 @@
 //!   it describes the previous agent.
 //!
 //! The newcomer may be a misconfigured duplicate, so the leader pings the previous agent before it ends any session.
+//!
+//! It may also be a machine that was replaced and has returned. An agent's *own writes*, those of its anti-entropy,
+//! therefore wait while gossip lists its name with another ID and that member answers pings. Clients write any node.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +20,9 @@ use super::verdicts::{Presence, Verdicts};
 use crate::agent::name_holders::NameHolders;
 use crate::api::catalog::Node;
 use crate::api::health::{CRITICAL, SERF_CHECK_ID};
-use crate::gossip::{Gossip, Member, Name};
+use crate::gossip::{Gossip, Member, Name, Status};
 use crate::id::{Index, PeerId, SessionId};
-use crate::peers::link::Sender;
+use crate::peers::link::{Author, Sender};
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
@@ -117,14 +120,22 @@ impl Takeovers {
         self.recent.get(&name).is_some_and(|takeover| holders.current(&name) == Some(&takeover.from))
     }
 
-    /// Decides whether a command may be proposed. For a registration, the store must include all entries of the log.
+    /// Decides whether a command may be proposed. For a write to the catalog, the store must include all entries of the log.
     pub(super) fn decide(
         &mut self,
         command: &Command,
-        sender: Option<Sender>,
+        author: Option<Author>,
         verdicts: &mut Verdicts,
         cx: TakeoverContext<'_>,
     ) -> Decision {
+        if let Some((holder, writer)) = other_holder(command, author, cx.gossip)
+            && must_yield_to(holder, writer, verdicts, cx)
+        {
+            lictor_base::reached!("an agent's own write waits, because another member holds its name");
+            return Decision::Wait;
+        }
+
+        let sender = author.map(Author::sender);
         let decision = match command {
             Command::Register(registration) => self.decide_registration(&registration.node, sender, verdicts, cx),
             Command::CreateSession(session)
@@ -219,6 +230,62 @@ impl Takeovers {
 
     fn is_taken_by(&self, name: &Name, id: &str) -> bool {
         self.recent.get(name).is_some_and(|takeover| takeover.to == id)
+    }
+}
+
+/// Returns the node of a registration, a deregistration or a new session.
+pub(in crate::agent) fn node_of(command: &Command) -> Option<&str> {
+    match command {
+        Command::Register(registration) | Command::RegisterKeepingNode(registration) => Some(&registration.node.name),
+        Command::Deregister(deregistration) => Some(&deregistration.node),
+        Command::CreateSession(session) => Some(&session.node),
+        _ => None,
+    }
+}
+
+/// Returns whether a write to the catalog needs a decision, because it involves two agents with one name.
+pub(in crate::agent) fn is_contested(
+    command: &Command,
+    author: Option<Author>,
+    gossip: &Gossip,
+    store: &Store,
+) -> bool {
+    let changes_id = |node: &Node| {
+        store.node(&node.name).is_some_and(|stored| stored.id != node.id) && gossip.listed_member(&node.name).is_some()
+    };
+    matches!(command, Command::Register(registration) if changes_id(&registration.node))
+        || other_holder(command, author, gossip).is_some()
+}
+
+/// For an agent's own write, returns the member that has the agent's name and another ID, and the agent.
+fn other_holder<'a>(command: &Command, author: Option<Author>, gossip: &'a Gossip) -> Option<(&'a Member, Sender)> {
+    let Some(Author::Agent(writer)) = author else { return None };
+    let holder = gossip.listed_member(node_of(command)?).filter(|holder| holder.status() != Status::Left)?;
+    (holder.id()?.parse().ok().map(PeerId) != Some(writer.id)).then_some((holder, writer))
+}
+
+/// Returns whether an agent's own write must wait, because the `holder` of its name may be running. Pings that member.
+fn must_yield_to(holder: &Member, writer: Sender, verdicts: &mut Verdicts, cx: TakeoverContext<'_>) -> bool {
+    if holder.name == *cx.gossip.name() {
+        return true;
+    }
+
+    // An answer has no ID, so it proves nothing if the writer has the pinged address. A newcomer there owns the address,
+    // and a former holder can wait until gossip lists it again.
+    let id = writer.id.0.to_string();
+    if writer.address == holder.address {
+        return cx.holders.is_former(&holder.name, &id);
+    }
+    let has_node = cx.store.node(holder.name.as_str()).is_some_and(|node| node.id == id);
+    if has_node && cx.holders.rival_address(cx.now, holder) == Some(writer.address) {
+        return false;
+    }
+
+    match verdicts.challenge(cx.now, &holder.name) {
+        Presence::Answers => true,
+        // A newcomer that has got the node does not wait for further pings.
+        Presence::Unknown => !has_node,
+        Presence::Silent => false,
     }
 }
 

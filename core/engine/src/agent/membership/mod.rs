@@ -8,6 +8,8 @@
 //! | `leave.rs` | leaving the cluster gracefully |
 //! | `succession.rs` | finding a successor before the last voter leaves |
 //! | `ephemeral.rs` | client agents that are removed soon after they fail |
+//! | `vacancies.rs` | failed servers that have been replaced |
+//! | `removals.rs` | saved members that the cluster has removed |
 //! | `leaving_members.rs` | detecting members that started to leave but stayed |
 //! | `persisted.rs` | the state that survives a restart |
 //! | `keyring.rs` | the keys that encrypt gossip |
@@ -41,9 +43,11 @@ mod parsed_tags;
 mod past_promises;
 pub(super) mod persisted;
 mod rejoin;
+pub(super) mod removals;
 mod rivals;
 pub(super) mod router;
 mod succession;
+mod vacancies;
 mod view;
 pub(super) mod wan;
 
@@ -66,8 +70,10 @@ use leaving_members::LeavingMembers;
 use parsed_tags::ParsedTags;
 use persisted::PersistedPool;
 use rejoin::Rejoining;
+use removals::RemovalQueries;
 use router::ServerRouter;
 use succession::Succession;
+use vacancies::Vacancies;
 use wan::Wan;
 
 use super::context::Context;
@@ -127,6 +133,8 @@ enum Due {
     Leave,
     /// Drop the ephemeral members whose removal this agent has missed.
     SweepEphemeral,
+    /// Check the servers that have been removed from raft.
+    Vacancies,
 }
 
 /// The gossip pools, and the state that depends on them.
@@ -156,6 +164,8 @@ pub(super) struct Membership {
     /// The current step of a leave that can no longer fail.
     leaving: Option<LeaveStep>,
     ephemeral: Option<Ephemeral>,
+    vacancies: Vacancies,
+    removal_queries: RemovalQueries,
     /// Whether the agent has just left the pool, and must report that to the driver after the current batch of inputs.
     has_left: bool,
     /// Whether the members have changed since the last call to [`take_changed`](Self::take_changed).
@@ -188,6 +198,7 @@ pub(super) fn gossip(config: &Config, rng: Rng, now: Instant) -> Gossip {
     let gossip = Gossip::new(config.gossip.options.clone(), config.identity(), rng, now);
     let mut gossip = gossip.expect("the configuration was validated");
     gossip.skip_event_times(FIRST_EVENTS);
+    gossip.expect_earlier_run();
     gossip
 }
 
@@ -222,6 +233,8 @@ impl Membership {
             succession: None,
             leaving: None,
             ephemeral: None,
+            vacancies: Vacancies::default(),
+            removal_queries: RemovalQueries::default(),
             has_left: false,
             is_changed: true,
             leaving_members: LeavingMembers::default(),
@@ -374,6 +387,7 @@ impl Membership {
                 }
                 Due::Leave => self.handle_leave_timeout(cx),
                 Due::SweepEphemeral => self.sweep_ephemeral(cx, raft),
+                Due::Vacancies => self.check_vacancies(cx, raft),
             }
         }
     }

@@ -104,8 +104,10 @@ impl Wan {
         let options = config.wan.as_ref()?.options.clone();
         let mut rng = Rng::seeded(seed);
         let gossip = Gossip::new(options, config.wan_identity()?, Rng::seeded(rng.u64()), now);
+        let mut gossip = gossip.expect("the configuration was validated");
+        gossip.expect_earlier_run();
         Some(Self {
-            gossip: gossip.expect("the configuration was validated"),
+            gossip,
             joins: Joins::new(Pool::Wan, config, now),
             keyring: StoredKeyring::new(Pool::Wan),
             names: DatacenterNames::new(now),

@@ -6,7 +6,7 @@ use crate::agent::calls::transfers::{Budget, Download, STALL_TIMEOUT, Share};
 use crate::id::{CallId, PeerId, Ticket};
 use crate::io::{BackgroundTask, Output, ReadOutcome};
 use crate::peers::link::{Chunk, Signal, Verdict};
-use crate::peers::rpc::{Body, ForwardOutcome};
+use crate::peers::rpc::ForwardOutcome;
 use crate::peers::wire::Malformed;
 use crate::state::background::Outcome;
 use crate::time::Instant;
@@ -28,6 +28,8 @@ impl Agent {
         let now = self.cx.now;
         self.calls.uploads.relayed.clear();
         self.calls.uploads.expire(now);
+        let asked = self.calls.uploads.check_receivers(now);
+        self.send_keepalives(asked);
         self.start_uploads();
         self.resume_downloads();
 
@@ -141,9 +143,7 @@ impl Agent {
     fn pull(&mut self, server: PeerId, ticket: Ticket, chunks: Vec<u32>) {
         if !chunks.is_empty() {
             let pull = Signal::Pull { run_id: self.calls.run_id, call: CallId(ticket.0), chunks };
-            let position = self.cx.output_position();
-            self.send(server, Body::LeaderQuery);
-            self.cx.amend(position, |header| header.signal = Some(pull.clone()));
+            self.send_query(server, &pull);
         }
     }
 

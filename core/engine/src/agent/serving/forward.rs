@@ -1,5 +1,6 @@
 //! Forwards calls to other agents and cancels forwarded calls. `retry.rs` handles their outcomes.
 
+use super::takeover::signal_of_author;
 use crate::agent::Agent;
 use crate::agent::action::InternalCall;
 use crate::agent::calls::resend::{Attempt, RESEND_AFTER, RESEND_REMOTE_AFTER};
@@ -86,8 +87,8 @@ impl Agent {
         let supported = self.cx.reads(to);
         let write = open.write.as_ref().map(Tracked::note);
         let is_report = open.is_report;
-        let relayed_for =
-            super::takeover::sender_to_relay(open.caller, &open.call.request).filter(|_| supported >= Protocol::V13);
+        let (author, request) = (open.author.as_deref(), &open.call.request);
+        let origin = signal_of_author(author, open.caller, request, supported, self.raft.leader() == Some(to));
 
         let mut call = open.call.clone();
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
@@ -159,8 +160,8 @@ impl Agent {
         }
         if is_report {
             self.cx.amend(position, |header| header.signal = Some(Signal::CheckReport));
-        } else if let Some(sender) = relayed_for.filter(|_| self.raft.leader() == Some(to)) {
-            self.cx.amend(position, |header| header.signal = Some(Signal::Relayed(sender)));
+        } else if origin.is_some() {
+            self.cx.amend(position, |header| header.signal.clone_from(&origin));
         }
 
         self.calls.links.note_call(to, address, timeout / 2, probe_at);

@@ -22,10 +22,11 @@
 //! | `changes.rs` | serves reads of change streams |
 //! | `write.rs` | validates and proposes writes |
 //! | `check_reports.rs` | validates the check results that an agent sends with its own token |
-//! | `takeover.rs` | ends the sessions of an agent whose name another agent takes |
+//! | `takeover.rs` | holds the writes of two agents with one name, and ends the replaced agent's sessions |
 //! | `quota.rs` | checks writes against the quota for stored data |
 //! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
 //! | `forward.rs` | forwards calls to other agents |
+//! | `queries.rs` | sends and answers the queries that are no calls |
 //! | `offload.rs` | hands large reads to the driver, which runs them on another thread |
 //! | `revocation.rs` | applies token changes to waiting calls |
 //! | `audit.rs` | records which token an audited call was checked against |
@@ -54,6 +55,7 @@ mod new_tokens;
 mod offload;
 mod outdated;
 mod probes;
+mod queries;
 mod quota;
 mod read;
 mod replies;

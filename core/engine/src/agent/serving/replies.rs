@@ -127,7 +127,11 @@ impl Agent {
                 relayed.is_some_and(|(open, _)| open.download.is_some() && open.opened + CONGESTION <= now)
             }));
         }
-        for to in waiting {
+        self.send_keepalives(waiting);
+    }
+
+    pub(super) fn send_keepalives(&mut self, callers: Vec<Caller>) {
+        for to in callers {
             self.send_chunks(to, vec![(Chunk::keepalive(), Notes::default())]);
         }
     }

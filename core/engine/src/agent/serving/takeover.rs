@@ -2,10 +2,11 @@
 
 use crate::agent::Agent;
 use crate::agent::calls::Caller;
-use crate::agent::leadership::takeovers::{Decision, TakeoverContext};
+use crate::agent::leadership::takeovers::{self, Decision, TakeoverContext};
 use crate::api::{Error, Request, catalog, session};
 use crate::id::Ticket;
-use crate::peers::link::Sender;
+use crate::peers::link::{Author, Sender, Signal};
+use crate::protocol::Protocol;
 use crate::state::store::Command;
 use crate::time::Instant;
 
@@ -24,16 +25,12 @@ pub(in crate::agent) enum Readiness {
 impl Agent {
     /// Returns whether a call's command may be proposed now. Otherwise, holds or fails the call.
     pub(super) fn admit_to_node(&mut self, ticket: Ticket, command: &Command) -> bool {
-        let node = match command {
-            Command::Register(registration) => &registration.node.name,
-            Command::CreateSession(session) => &session.node,
-            _ => return true,
-        };
+        let Some(node) = takeovers::node_of(command) else { return true };
         let Some(open) = self.calls.current(ticket) else { return false };
         // Give up early enough to answer before a forwarding agent times out.
         let deadline = open.leader_deadline.min(open.opened + self.cx.config.limits.forward_wait * 3 / 4);
-        let sender = open.relayed_for.as_deref().copied().or_else(|| local_sender(open.caller));
-        match self.prepare_takeover(command, sender) {
+        let author = open.author.as_deref().copied().or_else(|| local_sender(open.caller).map(Author::Via));
+        match self.prepare_takeover(command, author) {
             Readiness::Ready => true,
             // A proposal can fail briefly, as during a handover. A lasting cause fails the call in both cases.
             Readiness::OwnerInDoubt | Readiness::ProposalFailed => {
@@ -56,13 +53,11 @@ impl Agent {
     }
 
     /// Proposes the end of a replaced agent's sessions, if `command` gives its node to a newcomer.
-    pub(in crate::agent) fn prepare_takeover(&mut self, command: &Command, sender: Option<Sender>) -> Readiness {
+    pub(in crate::agent) fn prepare_takeover(&mut self, command: &Command, author: Option<Author>) -> Readiness {
         let gossip = &self.membership.gossip;
         let mut store = &self.store;
-        if let Command::Register(registration) = command {
-            let node = &registration.node;
-            let changes_id = store.node(&node.name).is_some_and(|stored| stored.id != node.id);
-            if !changes_id || gossip.listed_member(&node.name).is_none() {
+        if !matches!(command, Command::CreateSession(_)) {
+            if !takeovers::is_contested(command, author, gossip, store) {
                 return Readiness::Ready;
             }
             // The log may hold further sessions of the previous agent, or the same takeover and the newcomer's sessions.
@@ -71,7 +66,7 @@ impl Agent {
         }
 
         let cx = TakeoverContext { now: self.cx.now, gossip, holders: &self.membership.holders, store };
-        match self.leadership.decide_takeover(command, sender, cx) {
+        match self.leadership.decide_takeover(command, author, cx) {
             Decision::Proceed => Readiness::Ready,
             Decision::Wait => Readiness::OwnerInDoubt,
             Decision::EndSessions(sessions) => {
@@ -86,12 +81,23 @@ impl Agent {
     }
 }
 
-/// Returns the sender that a follower must name when it relays a request. Otherwise the leader would take a newcomer's
-/// request for that of the follower's own client.
-pub(super) fn sender_to_relay(caller: Caller, request: &Request) -> Option<Sender> {
-    match request {
-        Request::Catalog(catalog::Request::Register(_)) | Request::Session(session::Request::Create(_)) => {
-            local_sender(caller)
+/// Returns the signal that tells a server where a forwarded call comes from. The server reads the protocol `supported`.
+///
+/// A follower names the sender of what it relays. Otherwise the leader would take a newcomer's request for that of the
+/// follower's own client.
+pub(super) fn signal_of_author(
+    author: Option<&Author>,
+    caller: Caller,
+    request: &Request,
+    supported: Protocol,
+    is_for_own_leader: bool,
+) -> Option<Signal> {
+    match (author, request) {
+        (Some(Author::Agent(sender)), _) if supported >= Protocol::V14 => Some(Signal::OwnWrite(*sender)),
+        (_, Request::Catalog(catalog::Request::Register(_)) | Request::Session(session::Request::Create(_)))
+            if supported >= Protocol::V13 && is_for_own_leader =>
+        {
+            local_sender(caller).map(Signal::Relayed)
         }
         _ => None,
     }

@@ -16,8 +16,8 @@ use crate::id::Ticket;
 use crate::rare::Choice;
 use crate::state::store::{StoreChange, StoreQuery};
 
-/// The maximum number of woken calls that one batch evaluates.
-const MAX_WOKEN_PER_BATCH: usize = 1024;
+/// The maximum number of woken calls that one batch evaluates. Their replies are in memory together.
+const MAX_WOKEN_PER_BATCH: usize = 256;
 
 impl Agent {
     /// Handles a change to the store: wakes the affected blocking queries, and updates the affected session timers.
@@ -50,7 +50,10 @@ impl Agent {
 
     /// Returns whether a blocked call's result may have changed since the index that the call specified.
     fn may_have_changed(&self, ticket: Ticket) -> bool {
-        let Some(open) = self.calls.get(ticket).filter(|open| open.stage == Stage::Blocked) else { return false };
+        let Some(open) = self.calls.get(ticket) else { return false };
+        if open.stage != Stage::Blocked {
+            return open.stage == Stage::Copying;
+        }
         let request = &open.call.request;
 
         // The store's indexes reflect neither new permissions nor a stream's position.
@@ -160,8 +163,15 @@ impl Agent {
     /// Passes the servers' reply to a copy, and resumes the calls that it concerns.
     pub(in crate::agent) fn handle_copy_reply(&mut self, id: u64, reply: Reply) {
         let woken = self.copies.handle_reply(&self.cx, id, reply);
+        let are_many = woken.calls.len() > MAX_WOKEN_PER_BATCH;
         for ticket in woken.calls {
-            if woken.are_long { self.calls.queue(ticket) } else { self.advance(ticket) }
+            if woken.are_long {
+                self.calls.queue(ticket);
+            } else if are_many {
+                self.calls.wake_one(ticket);
+            } else {
+                self.advance(ticket);
+            }
         }
 
         // Forwarded watches move only now, so a copy that the servers refuse never disturbs them.

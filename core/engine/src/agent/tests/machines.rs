@@ -9,6 +9,7 @@ use crate::agent::leadership::{Leadership, Proposal};
 use crate::agent::membership::{self, Membership};
 use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
+use crate::agent::restored_nodes::RestoredNodes;
 use crate::agent::services::Services;
 use crate::agent::storage::Storage;
 use crate::api::{Error, agent};
@@ -86,18 +87,25 @@ fn new_leader_proposes_its_own_node_once_it_has_caught_up() {
     let (mut cx, members) = server();
     let mut gossip = membership::gossip(&cx.config, Rng::seeded(1), cx.now);
     let mut store = Store::default();
-    let holders = NameHolders::default();
+    let (holders, restored) = (NameHolders::default(), RestoredNodes::default());
     let (mut leadership, raft) = (Leadership::default(), leading(&members));
     leadership.become_leader(&cx, Protocol::default());
     assert_eq!(
-        leadership.reconcile(&mut cx, &RaftView { is_caught_up: false, ..raft }, &mut gossip, &holders, &store),
+        leadership.reconcile(
+            &mut cx,
+            &RaftView { is_caught_up: false, ..raft },
+            &mut gossip,
+            &holders,
+            &restored,
+            &store
+        ),
         []
     );
-    let proposals = leadership.reconcile(&mut cx, &raft, &mut gossip, &holders, &store);
+    let proposals = leadership.reconcile(&mut cx, &raft, &mut gossip, &holders, &restored, &store);
     let [Proposal::Command(command)] = &proposals[..] else { panic!("{proposals:?}") };
     store.apply(Index(2), (**command).clone());
     assert!(store.node("n1").is_some());
-    assert_eq!(leadership.reconcile(&mut cx, &raft, &mut gossip, &holders, &store), []);
+    assert_eq!(leadership.reconcile(&mut cx, &raft, &mut gossip, &holders, &restored, &store), []);
 }
 
 #[test]

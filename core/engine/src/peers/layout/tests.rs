@@ -123,6 +123,17 @@ fn signals_of_version_13_keep_their_encoding() {
 }
 
 #[test]
+fn signals_of_version_14_keep_their_encoding() {
+    use crate::peers::link::{Sender, Signal};
+    use crate::peers::wire::encode;
+
+    let sender = Sender { id: crate::id::PeerId::numbered(1), address: ([10, 0, 0, 1], 1).into() };
+    assert_eq!(encode(&Signal::OwnWrite(sender))[..], [&[10], &encode(&sender)[..]].concat());
+    assert_eq!(encode(&Signal::RemovalQuery(vec!["n".into()]))[..], [11, 1, 1, b'n']);
+    assert_eq!(encode(&Signal::Removed(vec!["n".into()]))[..], [12, 1, 1, b'n']);
+}
+
+#[test]
 fn packet_carries_messages_of_the_newest_version() {
     use crate::peers::packet::{Header, Packet};
     use crate::peers::wire::{Content, decode_content, encode_packet};

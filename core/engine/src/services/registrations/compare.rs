@@ -182,9 +182,15 @@ impl Registrations {
     fn checks_to_write(&self, service: &str, token: &str) -> Vec<Item> {
         let mut items = Vec::new();
         let mut bytes = 0;
-        for id in self.registry.checks_of(service) {
+        // Search the shorter list. A node or a service can have thousands of checks, and so can a backlog.
+        let are_fewer_dirty = self.sync.dirty().len() < self.registry.count_checks_of(service);
+        let dirty = self.sync.dirty().filter_map(|(item, _)| if let Item::Check(id) = item { Some(id) } else { None });
+        let ids: Box<dyn Iterator<Item = &String>> =
+            if are_fewer_dirty { Box::new(dirty) } else { Box::new(self.registry.checks_of(service)) };
+
+        for id in ids {
             let item = Item::Check(id.clone());
-            let Some(check) = self.registry.check(id) else { continue };
+            let Some(check) = self.registry.check(id).filter(|it| it.entry.service_id == service) else { continue };
             let is_ready =
                 self.sync.is_dirty(&item) && !self.sync.is_busy("", Some(&item)) && !self.sync.is_displaced(&item);
             if !is_ready || self.delays_check(id, service) || self.tokens.of(&check.token, check.origin) != token {

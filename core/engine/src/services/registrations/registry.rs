@@ -235,6 +235,10 @@ impl Registry {
         self.of_service.get(service).into_iter().flatten()
     }
 
+    pub(super) fn count_checks_of(&self, service: &str) -> usize {
+        self.of_service.get(service).map_or(0, BTreeSet::len)
+    }
+
     pub(super) fn put_service(&mut self, service: Service) {
         self.remove_service(&service.entry.id);
         self.size = self.size + self.size_of_service(&service);

@@ -372,7 +372,7 @@ impl Sync {
     }
 
     /// Returns the dirty items and their revisions, services first.
-    pub(super) fn dirty(&self) -> impl Iterator<Item = (&Item, u64)> {
+    pub(super) fn dirty(&self) -> impl ExactSizeIterator<Item = (&Item, u64)> {
         self.dirty.iter().map(|(item, revision)| (item, *revision))
     }
 

@@ -426,6 +426,11 @@ impl Store {
         self.catalog.checks_of(node)
     }
 
+    /// Returns the IDs of a service's checks.
+    pub(crate) fn check_ids_of(&self, node: &str, service_id: &str) -> Vec<catalog::Name> {
+        self.catalog.check_ids_of(node, service_id)
+    }
+
     /// Returns the coordinate of a node, if known.
     #[must_use]
     pub fn coordinate(&self, node: &str) -> Option<&Coordinate> {

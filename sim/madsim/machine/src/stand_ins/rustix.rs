@@ -96,6 +96,7 @@ pub mod process {
         fn kill_process(Pid, Signal) -> ();
         fn kill_process_group(Pid, Signal) -> ();
         fn test_kill_process_group(Pid) -> ();
+        fn set_child_subreaper(Option<Pid>) -> ();
         fn setrlimit(Resource, Rlimit) -> ();
         fn wait(WaitOptions) -> Option<(Pid, WaitStatus)>;
         fn waitid(WaitId<'_>, WaitIdOptions) -> Option<WaitIdStatus>;

@@ -25,7 +25,12 @@ const BURST_TIME: Duration = Duration::from_millis(100);
 const MAX_OVERTAKEN: usize = 16;
 
 /// One run of a receiving agent. A restarted agent must not wait for the replies to its previous run.
-type Receiver = (PeerId, u64);
+pub(super) type Receiver = (PeerId, u64);
+
+pub(super) fn receiver_of(to: Caller) -> Receiver {
+    let Caller::Peer { peer, origin, .. } = to else { unreachable!("only other agents receive uploads") };
+    (peer, origin)
+}
 
 /// The memory that a reply needs.
 #[derive(Clone, Copy, Debug)]
@@ -40,8 +45,7 @@ pub(super) struct Claim {
 
 impl Claim {
     fn receiver(&self) -> Receiver {
-        let Caller::Peer { peer, origin, .. } = self.to else { unreachable!("only other agents receive uploads") };
-        (peer, origin)
+        receiver_of(self.to)
     }
 }
 
@@ -54,12 +58,14 @@ struct Lane {
     unasked_bytes: usize,
     /// Whether the receiver is in [`Scheduler::turns`].
     is_listed: bool,
+    /// Whether the receiver has stopped answering, and gets no turn.
+    is_silent: bool,
 }
 
 impl Lane {
     /// Returns the next waiting reply, unless it would exceed the receiver's share.
     fn next(&self, budget: Budget) -> Option<Claim> {
-        let (_, claim) = self.waiting.first_key_value()?;
+        let (_, claim) = self.waiting.first_key_value().filter(|_| !self.is_silent)?;
         let max_unasked = if claim.to.is_remote() { REMOTE_UNASKED_BYTES } else { UNASKED_BYTES };
         let fits = self.running_bytes + claim.running_bytes <= budget.running / 4
             && self.unasked_bytes + claim.unasked_bytes <= max_unasked;
@@ -75,6 +81,8 @@ pub(super) struct Scheduler {
     /// The receivers that may be able to start a reply, in the order of their turns.
     turns: VecDeque<Receiver>,
     waiting_bytes: usize,
+    /// The memory of the parked replies.
+    parked_bytes: usize,
     /// The memory of the running replies, except for the overdraft.
     running_bytes: usize,
     /// The claim that runs outside the budget.
@@ -104,7 +112,7 @@ impl Scheduler {
     pub(super) fn overflows(&self, claim: &Claim) -> bool {
         let own = self.lanes.get(&claim.receiver()).map_or(0, |lane| lane.waiting_bytes);
         let exceeds = |used: usize, limit: usize| used > limit.max(claim.waiting_bytes);
-        exceeds(self.waiting_bytes, self.budget.waiting) || exceeds(own, self.budget.waiting / 2)
+        exceeds(self.waiting_bytes + self.parked_bytes, self.budget.waiting) || exceeds(own, self.budget.waiting / 2)
     }
 
     /// Charges the next reply that may start, and returns its caller.
@@ -178,13 +186,43 @@ impl Scheduler {
         self.relist(claim.receiver());
     }
 
+    /// Takes a receiver's turns away, or gives them back.
+    pub(super) fn set_silent(&mut self, receiver: Receiver, is_silent: bool) {
+        let Some(lane) = self.lanes.get_mut(&receiver).filter(|lane| lane.is_silent != is_silent) else { return };
+        lane.is_silent = is_silent;
+        if std::mem::take(&mut lane.is_listed) {
+            self.turns.retain(|other| *other != receiver);
+        }
+        self.relist(receiver);
+    }
+
+    /// Returns whether a receiver waits for its turn, or the memory for waiting is getting short.
+    pub(super) fn is_contended(&self) -> bool {
+        !self.turns.is_empty() || self.waiting_bytes > self.budget.waiting / 2
+    }
+
+    /// Moves a running reply to the memory for waiting. Returns `false` if that would take more than half of this memory.
+    pub(super) fn park(&mut self, claim: &Claim) -> bool {
+        let fits = self.parked_bytes == 0 || self.parked_bytes + claim.running_bytes <= self.budget.waiting / 2;
+        if fits {
+            self.remove(claim);
+            self.parked_bytes += claim.running_bytes;
+        }
+        fits
+    }
+
+    /// Releases the memory of a parked reply.
+    pub(super) const fn remove_parked(&mut self, claim: &Claim) {
+        self.parked_bytes -= claim.running_bytes;
+    }
+
     /// Gives a receiver a turn if it can use one, and forgets a receiver that has no replies.
     fn relist(&mut self, receiver: Receiver) {
         let Some(lane) = self.lanes.get_mut(&receiver).filter(|lane| !lane.is_listed) else { return };
         if lane.next(self.budget).is_some() {
             lane.is_listed = true;
             self.turns.push_back(receiver);
-        } else if lane.running_bytes == 0 {
+        } else if lane.running_bytes == 0 && lane.waiting.is_empty() {
             self.lanes.remove(&receiver);
         }
     }

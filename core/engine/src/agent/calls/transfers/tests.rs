@@ -122,6 +122,7 @@ fn slow_receivers_delay_others_only_for_one_burst() {
     assert_eq!(turns(&mut uploads, later).len(), 16);
 
     uploads.expire(NOW + STALL_TIMEOUT);
+    uploads.check_receivers(NOW + STALL_TIMEOUT);
     assert_eq!((uploads.len(), uploads.poll_timeout()), (0, None));
 }
 
@@ -135,4 +136,39 @@ fn relayed_replies_overflow_for_the_heaviest_receiver() {
         uploads.overflows(to)
     });
     assert_eq!(overflows, [false, false, true, false]);
+}
+
+/// Runs `count` checks of the receivers, before each of which the agents in `alive` show a sign of life. Returns the turns.
+fn run_checks(uploads: &mut Uploads, count: usize, alive: &[u64]) -> Vec<Caller> {
+    let mut started = Vec::new();
+    for _ in 0..count {
+        let now = uploads.poll_timeout().expect("a check is scheduled");
+        alive.iter().for_each(|agent| uploads.note_sign_of_life(caller(*agent, 1)));
+        uploads.check_receivers(now);
+        started.extend(turns(uploads, now));
+    }
+    started
+}
+
+#[test]
+fn any_number_of_silent_receivers_yields_within_a_second_but_a_slow_one_does_not() {
+    for (alive, expected) in [(vec![99], vec![caller(99, 1)]), (vec![1, 99], Vec::new())] {
+        let mut uploads = with_memory(32);
+        let oversized = Ok(listing(&vec![1_000; 2_000]));
+        (1..=99).for_each(|agent| add(&mut uploads, caller(agent, 1), &oversized));
+        assert_eq!(turns(&mut uploads, NOW), [caller(1, 1)]);
+
+        assert_eq!(run_checks(&mut uploads, 4, &alive), []);
+        assert_eq!(run_checks(&mut uploads, 1, &alive), expected);
+        assert_eq!(uploads.len(), alive.len());
+    }
+}
+
+#[test]
+fn silent_receiver_keeps_a_read_that_delays_nobody() {
+    let mut uploads = with_memory(32);
+    add(&mut uploads, caller(1, 1), &Ok(listing(&vec![1_000; 2_000])));
+    assert_eq!(turns(&mut uploads, NOW), [caller(1, 1)]);
+    run_checks(&mut uploads, 20, &[]);
+    assert_eq!(uploads.len(), 1);
 }

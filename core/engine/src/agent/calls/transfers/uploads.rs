@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 use super::budget::{
     Budget, CHUNK_BYTES, CLASSES, FIRST_BYTES, FIRST_CHUNKS, MAX_CHUNKS, STALL_TIMEOUT, WINDOW, class_of,
 };
-use super::scheduler::{Claim, Scheduler};
+use super::scheduler::{Claim, Scheduler, receiver_of};
+use super::silence::{Findings, Silence};
 use crate::agent::calls::Caller;
 use crate::api::Reply;
 use crate::id::CallId;
@@ -60,6 +61,7 @@ struct Upload {
     reply: Option<Reply>,
     encoded: Option<Rope>,
     has_turn: bool,
+    is_parked: bool,
     /// The time at which the reply was added, or at which chunks were last sent.
     progressed: Instant,
     next_keepalive: Instant,
@@ -72,6 +74,7 @@ pub(crate) struct Uploads {
     by_caller: BTreeMap<Caller, Box<Upload>>,
     expiry: Deadlines<Caller>,
     schedulers: [Scheduler; CLASSES],
+    silence: Silence,
     last_claim: u64,
     /// The small replies that have not started yet.
     small: Vec<Caller>,
@@ -107,9 +110,13 @@ impl Uploads {
             reply: Some(reply),
             encoded: None,
             has_turn: false,
+            is_parked: false,
             progressed: now,
             next_keepalive: now + KEEPALIVE_AFTER,
         };
+        if upload.shows_silence() {
+            self.silence.watch(now);
+        }
         self.by_caller.insert(about.to, Box::new(upload));
         self.expiry.set(about.to, now + STALL_TIMEOUT);
     }
@@ -183,6 +190,7 @@ impl Uploads {
 
     /// Returns the chunks that a receiver has pulled.
     pub(crate) fn pull(&mut self, now: Instant, to: Caller, numbers: &[u32]) -> Vec<(Chunk, Notes)> {
+        self.note_sign_of_life(to);
         let Some(upload) = self.by_caller.get_mut(&to) else { return Vec::new() };
         self.expiry.set(to, now + STALL_TIMEOUT);
         upload.chunks(now, numbers.iter().copied().take(WINDOW as usize))
@@ -190,6 +198,7 @@ impl Uploads {
 
     /// Keeps the replies to these callers. Returns their call IDs, each with whether its first chunks have been sent.
     pub(crate) fn renew(&mut self, now: Instant, callers: RangeInclusive<Caller>) -> Vec<(CallId, bool)> {
+        self.note_sign_of_life(*callers.end());
         let renewed = self.by_caller.range(callers).filter_map(|(to, upload)| {
             self.expiry.set(*to, now + STALL_TIMEOUT);
             Some((to.forwarded_id()?, upload.encoded.is_some()))
@@ -220,6 +229,7 @@ impl Uploads {
     /// Handles a forwarded call that may be a resend. Returns whether a waiting reply answers it, and otherwise drops
     /// any earlier reply. Agents before protocol 11 resend every slow call, which must keep its place.
     pub(crate) fn absorbs_resend(&mut self, now: Instant, to: Caller) -> bool {
+        self.note_sign_of_life(to);
         let Some(upload) = self.by_caller.get(&to) else { return false };
         let is_waiting = upload.about.delivery == Delivery::Whole && !upload.has_turn;
         if is_waiting {
@@ -234,10 +244,52 @@ impl Uploads {
     pub(crate) fn remove(&mut self, to: Caller) -> Option<Notes> {
         let upload = self.by_caller.remove(&to)?;
         self.expiry.clear(&to);
-        if let Some(claim) = &upload.claim {
-            self.schedulers[class_of(upload.about.size)].remove(claim);
+        let scheduler = &mut self.schedulers[class_of(upload.about.size)];
+        match &upload.claim {
+            Some(claim) if upload.is_parked => scheduler.remove_parked(claim),
+            Some(claim) => scheduler.remove(claim),
+            None => {}
         }
         Some(upload.about.notes)
+    }
+
+    /// Records that the agent which has made a call is alive.
+    pub(crate) fn note_sign_of_life(&mut self, from: Caller) {
+        let receiver = receiver_of(from);
+        if self.silence.note_sign_of_life(receiver) {
+            self.schedulers.iter_mut().for_each(|scheduler| scheduler.set_silent(receiver, false));
+        }
+    }
+
+    /// Makes silent receivers yield to the others, if a check is due. Returns the callers that need a keepalive, so that
+    /// their agents show a sign of life.
+    pub(crate) fn check_receivers(&mut self, now: Instant) -> Vec<Caller> {
+        if self.silence.next_check.is_none_or(|at| now < at) {
+            return Vec::new();
+        }
+        let watched = || self.by_caller.iter().filter(|(_, upload)| upload.shows_silence());
+        let receivers = watched().map(|(to, _)| (receiver_of(*to), to.is_remote())).collect();
+        let Findings { mut to_ask, silent } = self.silence.check(now, &receivers);
+        let asked = watched().filter(|(to, upload)| upload.encoded.is_none() && to_ask.remove(&receiver_of(**to)));
+        let asked = asked.map(|(to, _)| *to).collect();
+        let yielding: Vec<Caller> =
+            watched().map(|(to, _)| *to).filter(|to| silent.contains(&receiver_of(*to))).collect();
+
+        let is_contended = self.schedulers.each_mut().map(|scheduler| {
+            silent.iter().for_each(|receiver| scheduler.set_silent(*receiver, true));
+            scheduler.is_contended()
+        });
+        for to in yielding {
+            let upload = self.by_caller.get_mut(&to).expect("the upload was listed above");
+            let class = class_of(upload.about.size);
+            if is_contended[class] && upload.is_read {
+                lictor_base::reached!("the reply to a silent receiver yields to others");
+                self.remove(to);
+            } else if is_contended[class] && upload.has_turn && !upload.is_parked {
+                upload.is_parked = upload.claim.is_some_and(|claim| self.schedulers[class].park(&claim));
+            }
+        }
+        asked
     }
 
     /// Drops the replies whose receivers have stalled or vanished.
@@ -247,13 +299,19 @@ impl Uploads {
         }
     }
 
-    /// Returns the time at which a share is released next, or `None` if there are no replies.
+    /// Returns the time at which a share may be released next, or `None` if there are no replies.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.schedulers.iter().map(Scheduler::poll_timeout).fold(self.expiry.next(), Instant::earlier)
+        let bursts = self.schedulers.iter().map(Scheduler::poll_timeout);
+        bursts.fold(Instant::earlier(self.expiry.next(), self.silence.next_check), Instant::earlier)
     }
 }
 
 impl Upload {
+    /// Returns whether the reply needs a share, and goes to an agent that would show signs of life meanwhile.
+    fn shows_silence(&self) -> bool {
+        self.claim.is_some() && self.about.delivery != Delivery::Whole
+    }
+
     /// Returns the chunks with these ascending numbers, as far as they exist.
     fn chunks(&mut self, now: Instant, numbers: impl Iterator<Item = u32>) -> Vec<(Chunk, Notes)> {
         let Some(encoded) = &self.encoded else { return Vec::new() };

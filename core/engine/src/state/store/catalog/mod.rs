@@ -120,6 +120,12 @@ impl Catalog {
         self.row(node).into_iter().flat_map(|row| row.checks.values())
     }
 
+    /// Returns the IDs of a service's checks.
+    pub(in crate::state::store) fn check_ids_of(&self, node: &str, service_id: &str) -> Vec<Name> {
+        let service_id = Name::of(service_id);
+        self.row(node).map(|row| row.check_ids_of(&service_id).cloned().collect()).unwrap_or_default()
+    }
+
     /// Returns a check of a node or of one of its services.
     pub(in crate::state::store) fn check(&self, node: &str, id: &str) -> Option<&Arc<Check>> {
         self.row(node)?.checks.get(&Name::of(id))
