@@ -8,6 +8,7 @@ mod claims;
 mod deliveries;
 mod probes;
 pub(super) mod protocol;
+mod replaced;
 mod replies;
 mod step;
 mod suspicions;

@@ -15,6 +15,7 @@ use super::broadcasts::Broadcasts;
 use super::claims::Claims;
 use super::deliveries::Deliveries;
 use super::probes::Probes;
+use super::replaced::ReplacedServers;
 use super::replies::Replies;
 use super::step::{Snapshot, Step, Traffic};
 use super::suspicions::Suspicions;
@@ -32,6 +33,7 @@ pub(crate) struct Protocol {
     observers: BTreeMap<usize, Observer>,
     /// The members that have been asked or forced to leave.
     departed: BTreeSet<Name>,
+    replaced: ReplacedServers,
 }
 
 /// The observations of one agent process.
@@ -80,6 +82,8 @@ impl Checker for Protocol {
     }
 
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.replaced.note_start(world, host);
+
         // A probe is recognized by its retry over a stream.
         let is_observed = host < MAX_OBSERVED && world.hosts[host].config.gossip.options.stream_probe;
         let Some(gossip) = world.agent(host).map(Agent::gossip).filter(|_| is_observed) else { return Ok(()) };
@@ -110,6 +114,7 @@ impl Checker for Protocol {
     }
 
     fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
+        self.replaced.observe(world);
         let Some((observer, gossip)) = self.observer(world, host) else { return Ok(()) };
         let now = world.hosts[host].clock.local(world.now());
         observer.is_timer_due = gossip.poll_timeout().is_some_and(|due| due <= now);
@@ -142,11 +147,13 @@ impl Checker for Protocol {
             let configured = world.hosts[host].config.gossip.options.reconnect_timeout;
             let retention = world.fleet.ephemeral.get(member).copied().unwrap_or(configured);
             let may_be_old = u128::from(world.now().as_nanos()) > retention.as_nanos() / 2;
+            self.replaced.observe(world);
+            let key = member.as_str().into();
             require!(
-                self.departed.contains(&member.as_str().into()) || may_be_old,
+                self.departed.contains(&key) || self.replaced.contains(&key) || may_be_old,
                 "gossip/left-on-request",
                 [Host(host), Subject::name(member)],
-                "{} reports \"{event}\", but nobody asked or forced that member to leave",
+                "{} reports \"{event}\", but nobody asked or forced that member to leave, or replaced it",
                 name(host)
             );
         }
