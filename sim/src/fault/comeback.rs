@@ -95,7 +95,7 @@ fn bring_back(world: &mut World) {
     });
 }
 
-/// Returns whether no host or link is disturbed, and every agent lists all others as alive under their current IDs.
+/// Returns whether no host or link is disturbed, and every server lists all agents as alive under their current IDs.
 fn is_settled(world: &World) -> bool {
     let since = world.now() - INTERVAL;
     let lists = |observer: usize, host: usize| {
@@ -106,7 +106,7 @@ fn is_settled(world: &World) -> bool {
     let is_healthy = |host: usize| {
         !world.is_host_disturbed(host, Cause::ALL, since)
             && !world.net.is_port_blocked(host, Channel::Gossip)
-            && (0..world.host_count()).all(|observer| lists(observer, host))
+            && (0..world.plan.servers()).all(|observer| lists(observer, host))
     };
     world.can_survive_mistake() && (0..world.host_count()).all(is_healthy)
 }

@@ -79,6 +79,11 @@ impl Fleet {
 
 /// Returns the request for a session, if the host's current machine has none and its node can have one.
 fn new_session(world: &World, host: usize) -> Option<Ask> {
+    // A session makes the leader ping the node's agent before any takeover, which would hide a former owner's writes.
+    if !world.former_owners.is_empty() && !world.plan.seed.is_multiple_of(4) {
+        return None;
+    }
+
     let config = &world.hosts[host].config;
     let state = world.record.model.latest();
     let name = format!("{SERVICE} {}", config.id);
