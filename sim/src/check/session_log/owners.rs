@@ -62,12 +62,23 @@ impl Owners {
 
     /// Checks a session that an entry has destroyed before its TTL ended.
     pub(super) fn check_destroyed(&self, world: &World, id: SessionId) -> CheckOutcome {
+        let Some((name, agent)) = self.sessions.get(&id) else { return Ok(()) };
         require!(
-            !self.sessions.contains_key(&id) || world.record.shared.lock::<Requested>().0.contains(&id),
+            world.record.shared.lock::<Requested>().0.contains(&id) || has_kept_name(world, name, *agent),
             "session/stays-with-its-agent",
             [Subject::session(id)],
             "session {id} was destroyed, although no client asked for that and no other agent has taken its node's name"
         );
         Ok(())
     }
+}
+
+/// Returns whether an earlier agent runs under `name`, and no server has admitted the `newcomer` in its place.
+fn has_kept_name(world: &World, name: &str, newcomer: PeerId) -> bool {
+    let others =
+        || world.agents().map(|(host, agent)| (&world.hosts[host].config, agent)).filter(|(it, _)| it.id != newcomer);
+    let id = newcomer.0.to_string();
+    let is_admitted =
+        others().any(|(config, agent)| config.server && agent.gossip().members().any(|it| it.id() == Some(&id)));
+    !is_admitted && others().any(|(config, _)| config.name.eq_ignore_ascii_case(name))
 }

@@ -47,7 +47,7 @@ fn restart_servers(cluster: &mut Cluster) {
     cluster.run_until_leader();
 }
 
-fn write_node_id(cluster: &mut Cluster, id: String) {
+pub(super) fn write_node_id(cluster: &mut Cluster, id: String) {
     let node = Node { id, ..Node::clone(cluster.leading_agent().store().node("n9").unwrap()) };
     let registration = Registration { node, ..Registration::default() };
     assert_eq!(cluster.ask(1, catalog::Request::Register(Box::new(registration))), DONE);

@@ -2,11 +2,12 @@
 
 use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::catalog::{self, Deregistration};
+use lictor_core::id::SessionId;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::peer_id;
 use lictor_tests::sweep;
 
-use super::absent_agents::{create_session, start_namesake, with_holder};
+use super::absent_agents::{create_session, start_namesake, with_holder, write_node_id};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 fn register(cluster: &mut Cluster, host: u64, name: &str) {
@@ -66,4 +67,38 @@ fn returned_machine_gets_its_name_back_once_the_replacement_is_gone() {
     cluster.run(SECOND * 5);
     cluster.power_off(8);
     cluster.wait_for("the old machine is registered", SECOND * 120, |cluster| belongs_to(cluster, 9, "old"));
+}
+
+/// Cuts off host 9, and lets host 8 take its node before gossip has failed host 9. Returns a session of host 8.
+fn replaced_early(seed: u64) -> (Cluster, SessionId) {
+    let (mut cluster, _) = with_holder(seed);
+    register(&mut cluster, 9, "old");
+    cluster.isolate(9);
+    start_namesake(&mut cluster, 8);
+    cluster.partition(&[8], &[9]);
+    register(&mut cluster, 8, "new");
+    let session = create_session(&mut cluster, 8);
+    (cluster, session)
+}
+
+#[test]
+fn replacement_that_gossip_never_admits_loses_its_sessions() {
+    for seed in 0..sweep(2, 12) {
+        let (mut cluster, orphan) = replaced_early(seed);
+        cluster.power_off(8);
+        cluster.heal();
+        cluster.wait_for("the old machine is registered", SECOND * 120, |cluster| belongs_to(cluster, 9, "old"));
+        assert!(cluster.session_is_gone(orphan), "seed {seed}");
+
+        let session = create_session(&mut cluster, 9);
+        cluster.run(SECOND * 70);
+        assert!(!cluster.session_is_gone(session), "seed {seed}");
+    }
+}
+
+#[test]
+fn client_that_writes_the_previous_id_ends_no_session_of_the_replacement() {
+    let (mut cluster, session) = replaced_early(1);
+    write_node_id(&mut cluster, peer_id(9).0.to_string());
+    assert!(!cluster.session_is_gone(session));
 }

@@ -13,6 +13,9 @@
 //!
 //! It may also be a machine that was replaced and has returned. An agent's *own writes*, those of its anti-entropy,
 //! therefore wait while gossip lists its name with another ID and that member answers pings. Clients write any node.
+//!
+//! If the previous agent returns before gossip has admitted the newcomer, it keeps its name, and the newcomer exits. The
+//! newcomer's sessions then end before the node gets its previous ID back.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +58,8 @@ pub(in crate::agent) struct TakeoverContext<'a> {
 pub(super) struct Takeovers {
     recent: BTreeMap<Name, Takeover>,
     overwritten: BTreeMap<Name, Overwritten>,
+    /// The IDs of the newcomers that have registered a node themselves, and that gossip may never admit.
+    unadmitted: BTreeMap<Name, String>,
 }
 
 /// The state of a node before a client changed its ID. If that ID is a newcomer's, no later write reveals the takeover.
@@ -95,6 +100,10 @@ impl Takeovers {
     pub(super) fn expire(&mut self, now: Instant, store: &Store) {
         self.overwritten.retain(|_, node| node.sessions.iter().any(|id| store.session(*id).is_some()));
         self.recent.retain(|_, takeover| now.since(takeover.at) < ADMISSION_TIMEOUT);
+
+        // A recent takeover may not be committed yet.
+        let has_node = |name: &Name, id: &str| store.node(name.as_str()).is_some_and(|node| node.id == id);
+        self.unadmitted.retain(|name, id| self.recent.contains_key(name) || has_node(name, id));
     }
 
     /// Returns whether gossip's record may describe an earlier agent than the one that has the node.
@@ -166,7 +175,9 @@ impl Takeovers {
             if is_own {
                 self.recent.remove(&member.name);
             }
-            let up_to = cx.holders.replaced_up_to(stored)?;
+            let Some(up_to) = cx.holders.replaced_up_to(stored) else {
+                return self.decide_return(member, stored, cx);
+            };
             if awaits_rival(member, verdicts, cx) {
                 return Some(Decision::Wait);
             }
@@ -190,7 +201,17 @@ impl Takeovers {
             return Some(Decision::Wait);
         }
         self.recent.insert(member.name.clone(), takeover(listed_id));
+        self.unadmitted.insert(member.name.clone(), node.id.clone());
         Some(Decision::EndSessions(sessions))
+    }
+
+    /// Decides on a write that gives a node back to `member`. Returns `None` unless a newcomer has had the node meanwhile.
+    fn decide_return(&mut self, member: &Member, stored: &Node, cx: TakeoverContext<'_>) -> Option<Decision> {
+        // While gossip's record is outdated, the write comes from a client and proves nothing.
+        let is_back = member.status().is_live() && !self.is_outdated(member, cx);
+        self.unadmitted.get(&member.name).filter(|id| is_back && **id == stored.id)?;
+        self.unadmitted.remove(&member.name);
+        Some(Decision::EndSessions(dependent_sessions(cx.store, &stored.name, Index(u64::MAX))))
     }
 
     /// Makes a new session wait if a takeover would end it. Returns `None` otherwise.
