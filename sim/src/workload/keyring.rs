@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use lictor_core::api::keyring::Request;
 use lictor_core::api::{self, Response};
-use lictor_core::gossip::{Gossip, Key, Status};
+use lictor_core::gossip::{Gossip, Key, Status, Tags};
 use lictor_core::id::CallId;
 use lictor_core::keyring::format_key;
 use lictor_core::rng::Rng;
@@ -232,6 +232,35 @@ struct WanFile {
     servers: BTreeSet<SocketAddr>,
 }
 
+/// The content of `agent/members`.
+#[derive(Debug, Deserialize)]
+struct MembersFile {
+    left: bool,
+    members: Vec<SavedMember>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SavedMember {
+    name: String,
+    _address: SocketAddr,
+    _tags: Tags,
+    status: SavedStatus,
+}
+
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+enum SavedStatus {
+    Here,
+    Failed,
+    Left,
+}
+
+/// Returns the members that an agent would restore from this content of `agent/members`.
+fn restored_members(bytes: &[u8]) -> BTreeSet<String> {
+    let file = state_file::open::<MembersFile>(bytes).ok().filter(|file| !file.left);
+    let members = file.into_iter().flat_map(|file| file.members);
+    members.filter(|member| member.status != SavedStatus::Left).map(|member| member.name).collect()
+}
+
 /// Returns whether a pool has exactly `size` members, all of them alive.
 fn is_complete(pool: &Gossip, size: usize) -> bool {
     pool.live() == size && pool.members().all(|member| matches!(member.status(), Status::Alive | Status::Left))
@@ -250,8 +279,8 @@ fn is_ready(world: &mut World) -> bool {
         world.hosts.iter().filter(|host| host.left_for_good).map(|host| host.config.name.clone()).collect();
     world.hosts.iter_mut().filter(|host| !host.left_for_good).all(|host| {
         let Some(agent) = host.agent.as_ref().filter(|it| is_complete(it.gossip(), names.len())) else { return false };
-        let file = host.disk.contents("agent/members").unwrap_or_default();
-        let is_saved = |name: &String| file.windows(name.len()).any(|bytes| bytes == name.as_bytes());
+        let restored = restored_members(&host.disk.contents("agent/members").unwrap_or_default());
+        let is_saved = |name: &String| restored.contains(name);
         let wan_file = host.disk.contents("agent/wan").and_then(|bytes| state_file::open::<WanFile>(&bytes).ok());
         let saved = wan_file.iter().filter(|file| !file.left).flat_map(|file| &file.servers);
         names.iter().all(|name| *name == host.config.name || is_saved(name))
