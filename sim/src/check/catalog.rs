@@ -55,11 +55,22 @@ impl Catalog {
         self.registered.extend(written_nodes(request).into_iter().map(str::to_lowercase));
     }
 
-    /// Returns whether `node` is external: a client has registered the node, and no agent has ever had its name.
-    fn is_external(&self, node: &str) -> bool {
+    /// Returns whether `node` is external: a client has registered the node, and no agent has ever had its name. A client
+    /// can also [adopt](is_adopted) the node of an agent.
+    fn is_external(&self, node: &str, is_adopted: bool) -> bool {
         let name = node.to_lowercase();
-        self.registered.contains(&name) && !self.agents.contains(&name)
+        self.registered.contains(&name) && (!self.agents.contains(&name) || is_adopted)
     }
+}
+
+/// Returns whether the agent of `node` has left, and the node has another ID and no `serfHealth` check.
+fn is_adopted(node: &str, observer: &Agent) -> bool {
+    let store = observer.store();
+    observer.gossip().member(node).is_some_and(|member| {
+        member.status() == Status::Left
+            && store.checks_of(node).all(|check| check.id != SERF_CHECK_ID)
+            && store.node(node).is_some_and(|row| member.id() != Some(&row.id))
+    })
 }
 
 impl Checker for Catalog {
@@ -90,7 +101,8 @@ impl Checker for Catalog {
         let restored = model.restores().iter().flat_map(|index| model.at(*index).nodes());
         self.registered.extend(restored.map(|node| node.name.to_lowercase()));
         let agents: Vec<_> = world.agents().map(|(host, agent)| (&world.hosts[host].config, agent)).collect();
-        agents.first().map_or(Ok(()), |(_, first)| agrees(first.store(), &agents, |node| self.is_external(node)))
+        let Some((_, first)) = agents.first() else { return Ok(()) };
+        agrees(first.store(), &agents, |node| self.is_external(node, is_adopted(node, first)))
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
@@ -406,6 +418,7 @@ mod tests {
             let registration = catalog::Registration { node, ..catalog::Registration::default() };
             checker.note_request(&catalog::Request::Register(Box::new(registration)).into());
         }
-        assert_eq!(["DB", "n1", "ext-a"].map(|name| checker.is_external(name)), [true, false, false]);
+        assert_eq!(["DB", "n1", "ext-a"].map(|name| checker.is_external(name, false)), [true, false, false]);
+        assert_eq!(["n1", "n2"].map(|name| checker.is_external(name, true)), [true, false]);
     }
 }

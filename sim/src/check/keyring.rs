@@ -116,6 +116,8 @@ pub(crate) struct Ledger {
     repeated_lists: Vec<Instant>,
     /// The last time at which any keyring changed.
     pub(crate) last_change: Instant,
+    /// The number of times that each host has saved a keyring, by datacenter and host.
+    writes: BTreeMap<(usize, usize), u64>,
     /// The last time at which any agent started or stopped.
     last_restart: Instant,
     /// The datacenters in which every agent has saved its complete member list since `last_departure`.
@@ -405,6 +407,16 @@ impl Checker for Keyrings {
             && matches!(forward.call.request, api::Request::Keyring(Request::List))
         {
             world.record.shared.lock::<Ledger>().record_forwarded_list(envelope.from, forward);
+        }
+        Ok(())
+    }
+
+    /// Notices a change that the same step has undone. A listing in between reports the changed keyring.
+    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let writes = world.hosts[host].work.keyring_writes;
+        let mut ledger = world.record.shared.lock::<Ledger>();
+        if ledger.writes.insert((world.datacenter_number(), host), writes).unwrap_or(0) != writes {
+            ledger.last_change = world.now();
         }
         Ok(())
     }

@@ -129,6 +129,8 @@ impl World {
         self.trace_ops(&job.ops);
         log_event!(self, Kind::Detail, "{} starts file task {}: {}", name(host), job.id, describe(&job.ops));
         self.hosts[host].work.file_tasks += u64::from(!is_snapshot_chunk(&job));
+        let is_keyring = |op: &FileOp| matches!(op, FileOp::Rename { to, .. } if to.ends_with(".keyring"));
+        self.hosts[host].work.keyring_writes += u64::from(job.ops.iter().any(is_keyring));
         self.hosts[host].log_marks.begin(&job)?;
         self.hosts[host].note_snapshot_origins(&job.ops);
         if self.hosts[host].disk.submit_job(job) {

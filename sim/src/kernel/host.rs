@@ -152,6 +152,8 @@ pub(crate) struct Work {
     pub(crate) syncs: u64,
     /// File tasks, excluding snapshot chunks.
     pub(crate) file_tasks: u64,
+    /// The file tasks that save a keyring.
+    pub(crate) keyring_writes: u64,
 }
 
 /// The frames and gossip packets that a host has sent or received.
