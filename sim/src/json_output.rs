@@ -9,7 +9,7 @@ use lictor_sim::run::Failure;
 use lictor_sim::stats::Stats;
 use serde_json::{Value, json};
 
-use crate::{out, summary};
+use crate::{out, revision, summary};
 
 /// Whether standard output is reserved for the JSON object.
 static IS_SELECTED: AtomicBool = AtomicBool::new(false);
@@ -28,9 +28,10 @@ pub(crate) fn print_text(text: fmt::Arguments<'_>) {
     if IS_SELECTED.load(Ordering::Relaxed) { out::print_error(text) } else { out::print(text) }
 }
 
-/// Prints the command's result, if JSON is selected.
-pub(crate) fn print(result: &Value) {
+/// Prints the command's result with the build that has produced it, if JSON is selected.
+pub(crate) fn print(mut result: Value) {
     if IS_SELECTED.load(Ordering::Relaxed) {
+        revision::add_to(&mut result);
         say!("{result:#}");
     }
 }
@@ -56,7 +57,9 @@ pub(crate) fn totals(stats: &Stats) -> Value {
         "longest_outage": outage,
         "requests": impact.requests,
         "failed_requests": impact.failed_requests,
+        "failure_causes": impact.failure_causes,
         "lost_locks": impact.lost_locks,
+        "abandoned_locks": impact.abandoned_locks,
     })
 }
 

@@ -11,6 +11,7 @@ mod line_coverage;
 mod mutants;
 mod plan_commands;
 mod programs;
+mod revision;
 mod rust_source;
 mod seed_options;
 mod spelling;
@@ -46,7 +47,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// seed and a scenario generate a plan, which lists the hosts, workloads and faults of one run. The same plan always
 /// produces the same run.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = revision::version())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

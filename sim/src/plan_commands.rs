@@ -17,9 +17,10 @@ use lictor_sim::swarm::{self, Template};
 use lictor_sim::{Plan, Simulation};
 use serde_json::{Value, json};
 
+use crate::seed_options::parse_time;
 use crate::spelling::Spelling;
 use crate::workspace::processors;
-use crate::{json_output, summary};
+use crate::{json_output, revision, summary};
 
 /// Maximum number of characters printed per event, except at the most verbose level.
 const WIDTH: usize = 200;
@@ -27,8 +28,8 @@ const WIDTH: usize = 200;
 /// Number of recent events printed at the end of a failure report.
 const LAST_EVENTS: usize = 12;
 
-/// Default time limit for shrinking, in seconds.
-pub(crate) const SHRINK_SECONDS: u64 = 50;
+/// Default time limit for shrinking.
+pub(crate) const SHRINK_TIME: Duration = Duration::from_secs(50);
 
 #[derive(Debug, Args)]
 pub(crate) struct SizeArgs {
@@ -89,10 +90,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     host: Vec<HostName>,
     /// Print only events at or after this simulated time
-    #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_instant)]
     from: Option<time::Instant>,
     /// Print only events up to this simulated time
-    #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_instant)]
     to: Option<time::Instant>,
     /// Write a timeline to this SVG file. The timeline shows the events around the failure, or the whole run if the run
     /// passes
@@ -117,9 +118,9 @@ pub(crate) struct ShrinkArgs {
     /// Number of parallel runs [default: one per CPU]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Stop after this many seconds and save the smallest plan found so far
-    #[arg(long, value_name = "SECONDS", default_value_t = SHRINK_SECONDS)]
-    timeout: u64,
+    /// Stop after this time, such as 90 or 15m, and save the smallest plan found so far [default: 50s]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    timeout: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -141,7 +142,7 @@ pub(crate) struct Case {
     /// Command-line options that select this plan.
     options: String,
     /// File name stem for the files generated from this plan.
-    stem: String,
+    pub(crate) stem: String,
     /// The spelling in which the plan and its failures are printed.
     spelling: Spelling,
 }
@@ -240,6 +241,11 @@ impl Case {
         self.plan
     }
 
+    /// Returns the content of the plan's file.
+    pub(crate) fn plan_text(&self) -> String {
+        self.spelling.plan(&self.plan) + "\n"
+    }
+
     fn explain(&self) -> Explanation {
         Explanation::of(Simulation::new(self.plan.clone()))
     }
@@ -284,6 +290,7 @@ impl Case {
             // The repeated run had a different result, so its events would not explain this failure.
             complain!("FAILED {}", self.spell_rule(&failure.to_string(), failure));
         }
+        complain!("build:   lictor-sim {}", revision::version());
         complain!("replay:  {} -v\nexplore: lictor-sim explain {}", self.replay(), self.options);
         picture.map_or(Ok(()), |path| save("picture", path, &explanation.picture()))
     }
@@ -292,7 +299,7 @@ impl Case {
     pub(crate) fn shrink(
         &self,
         jobs: usize,
-        seconds: u64,
+        time_limit: Duration,
         output: Option<&Path>,
     ) -> Result<Option<(Self, Failure)>, String> {
         let bar = ProgressBar::new_spinner().with_message(format!("shrinking {}", self.plan.size()));
@@ -301,7 +308,7 @@ impl Case {
                 .expect("the progress bar template should be valid"),
         );
         bar.enable_steady_tick(Duration::from_millis(500));
-        let options = shrink::Options { jobs, time_limit: Some(Duration::from_secs(seconds)) };
+        let options = shrink::Options { jobs, time_limit: Some(time_limit) };
         let begin = Instant::now();
         let shrunk = shrink::shrink(&self.plan, options, Simulation::new, |best, doing| {
             bar.set_message(format!("run {}, shrinking {doing}: {}", best.runs, best.plan.size()));
@@ -319,8 +326,8 @@ impl Case {
         }
         let usual = PathBuf::from(format!("{}.min.json", self.stem.trim_end_matches(".min")));
         let path = output.unwrap_or(&usual);
-        save("saved", path, &(self.spelling.plan(&plan) + "\n"))?;
         let smallest = Self::saved(plan, path, self.spelling);
+        save("saved", path, &smallest.plan_text())?;
         if !is_complete {
             tell!("shrinking reached its time limit; to continue, run: lictor-sim shrink {}", smallest.options);
         }
@@ -367,7 +374,7 @@ pub(crate) fn run(args: &RunArgs, spelling: Spelling) -> Result<ExitCode, String
     } else {
         tell!("{}", summary::of_run(&report.stats));
     }
-    tell!("clients     {}", summary::losses(&report.stats));
+    tell!("clients     {}", summary::losses(&report.stats, 12));
     tell!("outage      {}", summary::outage(&report.stats));
     tell!("trace       {}", report.trace);
 
@@ -376,7 +383,7 @@ pub(crate) fn run(args: &RunArgs, spelling: Spelling) -> Result<ExitCode, String
     result["seed"] = json!(report.seed);
     result["trace"] = json!(report.trace.to_string());
     result["failure"] = json!(report.failure.as_ref().map(|failure| case.failure_json(failure)));
-    json_output::print(&result);
+    json_output::print(result);
 
     if let Some(failure) = &report.failure {
         case.report(failure, args.picture.as_deref())?;
@@ -419,7 +426,7 @@ impl RunArgs {
 pub(crate) fn shrink(args: &ShrinkArgs, spelling: Spelling) -> Result<ExitCode, String> {
     let case = args.source.case(spelling)?;
     let Some((smallest, _)) =
-        case.shrink(args.jobs.unwrap_or_else(processors), args.timeout, args.output.as_deref())?
+        case.shrink(args.jobs.unwrap_or_else(processors), args.timeout.unwrap_or(SHRINK_TIME), args.output.as_deref())?
     else {
         complain!("there is nothing to shrink: the run `{}` does not fail", case.replay());
         return Ok(ExitCode::FAILURE);
@@ -432,7 +439,7 @@ pub(crate) fn explain(args: &ExplainArgs, spelling: Spelling) -> Result<ExitCode
     let case = args.source.case(spelling)?;
     let explanation = case.explain();
     tell!("{}", case.story(&explanation));
-    tell!("clients: {}", summary::losses(&explanation.report().stats));
+    tell!("clients: {}", summary::losses(&explanation.report().stats, 9));
     tell!("outage:  {}", summary::outage(&explanation.report().stats));
     if let Some(faults) = summary::skipped(&explanation.report().stats) {
         tell!("skipped: {faults}; `{} -v` gives the reasons", case.replay());
@@ -445,11 +452,9 @@ pub(crate) fn explain(args: &ExplainArgs, spelling: Spelling) -> Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse_time(text: &str) -> Result<time::Instant, String> {
-    let seconds = text.trim_end_matches('s').parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    seconds
-        .map(|seconds| time::Instant::ZERO + seconds)
-        .ok_or_else(|| format!("`{text}` is not a valid time: expected a number of seconds, such as 7.25"))
+fn parse_instant(text: &str) -> Result<time::Instant, String> {
+    let time = parse_time(text).map_err(|why| format!("`{text}` is not a valid time: {why}"))?;
+    Ok(time::Instant::ZERO + time)
 }
 
 /// Reads a plan file, and prints its warnings. Also returns the spelling of the output: `selected`, or else the file's.

@@ -1,8 +1,10 @@
-//! The options that select a swarm's seeds. `lictor-madsim` links to this file.
+//! The options that both simulators share. `lictor-madsim` links to this file.
 
+use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::path::Path;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
@@ -20,8 +22,25 @@ pub(crate) fn fresh_seeds() -> Range<u64> {
     first..OPEN_END
 }
 
-pub(crate) fn parse_time_limit(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 10m")
+/// Parses the value of any option that takes a time. A number without a unit means seconds.
+pub(crate) fn parse_time(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.trim_end_matches('s').parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let time = seconds.or_else(|| humantime::parse_duration(text).ok());
+    time.ok_or("expected a number of seconds or a time with a unit, such as 7.25, 30s or 15m")
+}
+
+/// Creates the folder of `--save-failures`, so that a wrong path fails before the first seed.
+pub(crate) fn create_folder(folder: &Path) -> Result<(), String> {
+    fs::create_dir_all(folder).map_err(|why| format!("cannot create the folder {}: {why}", folder.display()))
+}
+
+/// Saves a failing plan as `STEM.json`. An error only warns, because it must not hide the verdict.
+pub(crate) fn save_failure(folder: &Path, stem: &str, plan: &str) {
+    let path = folder.join(format!("{stem}.json"));
+    match fs::write(&path, plan) {
+        Ok(()) => complain!("saved:   {}", path.display()),
+        Err(why) => complain!("warning: cannot write {}: {why}", path.display()),
+    }
 }
 
 /// One of several disjoint parts of a range of seeds.

@@ -130,8 +130,12 @@ pub struct Impact {
     pub requests: u64,
     /// The requests that the cluster could not serve.
     pub failed_requests: u64,
-    /// The locks whose session expired or was invalidated.
+    /// The same requests by their cause, such as "the client's own agent was down".
+    pub failure_causes: BTreeMap<&'static str, u64>,
+    /// The locks whose session expired or was invalidated against the holder's will.
     pub lost_locks: u64,
+    /// The locks whose session a workload has let expire or has invalidated on purpose.
+    pub abandoned_locks: u64,
 }
 
 /// A time in which clients tried to write, and no write succeeded. Outages are ordered by their length.
@@ -151,7 +155,11 @@ impl AddAssign<&Self> for Impact {
         self.longest_outage = self.longest_outage.take().max(other.longest_outage.clone());
         self.requests += other.requests;
         self.failed_requests += other.failed_requests;
+        for (cause, count) in &other.failure_causes {
+            *self.failure_causes.entry(cause).or_default() += count;
+        }
         self.lost_locks += other.lost_locks;
+        self.abandoned_locks += other.abandoned_locks;
     }
 }
 

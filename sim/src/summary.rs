@@ -1,5 +1,6 @@
 //! The short summaries that `run` and `swarm` print instead of all counters.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use indicatif::HumanCount;
@@ -38,11 +39,22 @@ pub(crate) fn fired_faults(stats: &Stats) -> u64 {
     stats.faults.values().sum::<u64>().saturating_sub(stats.damage.skipped)
 }
 
-/// Describes the failed requests and the lost locks.
-pub(crate) fn losses(stats: &Stats) -> String {
+/// Describes the failed requests and the lost locks. Each cause of failures follows on a line that starts at `column`.
+pub(crate) fn losses(stats: &Stats, column: usize) -> String {
     let impact = stats.impact();
-    let requests = count(impact.requests, "request");
-    format!("{} of {requests} failed, {} lost", HumanCount(impact.failed_requests), count(impact.lost_locks, "lock"))
+    let failed = HumanCount(impact.failed_requests);
+    let mut text =
+        format!("{failed} of {} failed, {} lost", count(impact.requests, "request"), count(impact.lost_locks, "lock"));
+    if impact.abandoned_locks > 0 {
+        text += &format!(" ({} abandoned on purpose)", HumanCount(impact.abandoned_locks));
+    }
+
+    let mut causes: Vec<_> = impact.failure_causes.iter().collect();
+    causes.sort_by_key(|(_, number)| Reverse(**number));
+    for (cause, number) in causes {
+        text += &format!("\n{:column$}{} failed because {cause}", "", HumanCount(*number));
+    }
+    text
 }
 
 /// Describes the longest outage of a run.

@@ -17,7 +17,7 @@ use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, Summary, Template, swarm_plans};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
-use crate::seed_options::{OPEN_END, Shard, fresh_seeds, parse_open_seeds, parse_time_limit};
+use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
 use crate::spelling::Spelling;
 use crate::swarm_results::{Batch, SharedResults};
 use crate::workspace::processors;
@@ -36,7 +36,7 @@ pub(crate) struct SwarmArgs {
     fresh: bool,
     /// Start no new seed after this much real time, such as 30s or 10m. The scenarios of `--scenario all` share the
     /// time, and each runs at least one seed [default without `--seeds`: 30s]
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_time_limit)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_time)]
     time_limit: Option<Duration>,
     /// With `--scenario all`, run `mixed` first, for this percentage of the time. The other scenarios share the rest, and
     /// are skipped once a time above zero has run out
@@ -89,6 +89,9 @@ pub(crate) struct SwarmArgs {
     /// scenario or the plan file]
     #[arg(long, short, value_name = "FILE", conflicts_with = "no_shrink")]
     output: Option<PathBuf>,
+    /// Write the complete plan of every failing seed to this folder, as NAME-SEED.json
+    #[arg(long, value_name = "FOLDER")]
+    save_failures: Option<PathBuf>,
     /// Write a timeline of the first failure to this SVG file
     #[arg(long, value_name = "FILE.svg")]
     picture: Option<PathBuf>,
@@ -208,6 +211,7 @@ pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, Stri
     let (mut sources, spelling) = args.sources(spelling)?;
     let is_all = sources.len() > 1;
     let seeds = args.shard.range(&args.seeds())?;
+    args.save_failures.as_deref().map_or(Ok(()), create_folder)?;
     if args.mixed_percent.is_some() {
         put_mixed_first(&mut sources, seeds.start)?;
     }
@@ -336,9 +340,12 @@ fn run_seeds(
         results.lock().current().add(report, failure);
         bar.inc(1);
         if let Some(failure) = &report.failure {
-            // The `mutants` command and .github/workflows/swarm.yml parse this line.
+            // The `mutants` command parses this line.
             let first_line = failure.what.lines().next().unwrap_or_default();
             bar.suspend(|| complain!("seed {} failed, found by {}: {first_line}", report.seed, failure.found_by));
+            if let (Some(folder), Ok(case)) = (&args.save_failures, source.case(report.seed, spelling)) {
+                bar.suspend(|| save_failure(folder, &case.stem, &case.plan_text()));
+            }
         }
     });
     bar.finish_and_clear();
@@ -373,7 +380,7 @@ fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), 
         return Ok(());
     }
     tell!("");
-    match case.shrink(args.jobs.unwrap_or_else(processors), plan_commands::SHRINK_SECONDS, args.output.as_deref())? {
+    match case.shrink(args.jobs.unwrap_or_else(processors), plan_commands::SHRINK_TIME, args.output.as_deref())? {
         Some((smallest, failure)) => smallest.report(&failure, picture),
         None => Ok(()),
     }

@@ -59,7 +59,7 @@ impl Batch {
         if !self.is_file || self.stats.runs == 0 {
             return;
         }
-        complain!("clients: {}", summary::losses(&self.stats));
+        complain!("clients: {}", summary::losses(&self.stats, 9));
         let Some((median, (length, seed))) = self.median_outage().zip(self.worst()) else {
             return complain!("outage:  {}", summary::NO_WRITES);
         };
@@ -102,7 +102,7 @@ impl Results {
             (true, false) => "passed",
         };
         let swarms: Vec<Value> = self.batches.iter().map(Batch::to_json).collect();
-        json_output::print(&json!({ "verdict": verdict, "problems": self.problems, "swarms": swarms }));
+        json_output::print(json!({ "verdict": verdict, "problems": self.problems, "swarms": swarms }));
         is_clean
     }
 

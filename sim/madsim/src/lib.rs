@@ -11,7 +11,7 @@
 //! docs/internals/madsim.md explains how the agent is compiled for this program. On other platforms, this crate is empty.
 #![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 
-// `out.rs` and `seed_options.rs` are symbolic links to modules of the other programs.
+// `out.rs`, `revision.rs` and `seed_options.rs` are symbolic links to modules of the other programs.
 #[macro_use]
 #[expect(unused_macros, reason = "only the other programs print partial lines")]
 mod out;
@@ -22,6 +22,7 @@ mod layout;
 mod plan;
 mod random;
 mod report;
+mod revision;
 mod seed_options;
 mod simulation;
 mod user_config;

@@ -127,6 +127,8 @@ pub enum Kind {
         /// The clock's new drift, in parts per million. A positive value means that the clock runs fast.
         drift_ppm: i32,
     },
+    /// A request counts as [failed](crate::stats::Impact::failed_requests).
+    FailedRequest,
 }
 
 /// Role of a server.
@@ -242,6 +244,7 @@ impl Kind {
             | Self::Answer { .. }
             | Self::Session
             | Self::Lock { .. }
+            | Self::FailedRequest
             | Self::Client => Level::Cluster,
         }
     }
@@ -264,6 +267,7 @@ impl Kind {
             Self::Answer { ending: Ending::Done, .. } => "done",
             Self::Answer { ending: Ending::Refused, .. } => "refused",
             Self::Answer { ending: Ending::Unknown, .. } => "unknown",
+            Self::FailedRequest => "failed",
             Self::Call { .. } => "call",
             Self::Client => "client",
             Self::Session => "session",

@@ -11,12 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::aimed::{Blow, MOMENTS};
 use super::disks::{FullDisk, SlowDisk, SlowFileTasks};
 use super::machines::{Crash, Pause, PowerCut, PowerLoss, Stall};
-use super::mistakes::resolve_server;
+use super::mistakes::select_server;
 use super::network::{Backlog, Cut, Partition};
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::event_log::{Kind, name};
 use crate::kernel::aims::{Aim, Moment, Trigger};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{Ask, CheckOutcome, Phase, World, log_event, log_fault};
 
 /// The fault to inject when a trigger fires.
@@ -212,7 +213,7 @@ impl Fault for Relapse {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let Self { target, blow, moment, after_us, times, ms } = *self;
-        let host = world.resolve(target);
+        let Some(host) = world.select(self, target, Reach::PROCESS) else { return Ok(()) };
         let ambush = Ambush { moment, blow, hits_leader: false, after_us, times: times.saturating_add(1), ms };
         ambush.strike(world, host, true)
     }
@@ -238,7 +239,7 @@ impl Fault for Handover {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = resolve_server(world, self.target);
+        let Some(host) = select_server(world, self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         if world.leader() == Some(host) {
             world.skip_fault(Self::KIND.key, "its target already leads");
             return Ok(());
@@ -255,6 +256,7 @@ fn request_transfer(world: &mut World, host: usize, until: Instant) {
     }
     if world.now() >= until || world.phase() != Phase::Faults {
         log_event!(world, Kind::Action, "the operator gives up, because {} has not become the leader", name(host));
+        world.skip_exact_fault(Handover::KIND.key, "its target did not become the leader in time");
         return;
     }
     if let Some(leader) = world.leader() {

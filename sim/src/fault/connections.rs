@@ -10,6 +10,7 @@ use super::routine::Bandwidth;
 use super::{Common, Fault, Frame, Kind, ScheduledFault, Severity, Target, fault, of_kind};
 use crate::event_log::name;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
 use crate::plan::Plan;
 
@@ -35,7 +36,7 @@ impl Fault for Reset {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "the connections of {} are reset", world.title(host));
         let links = links(host, world.hosts.len());
         links.iter().for_each(|(from, to)| world.report_disconnection(*from, *to, None));
@@ -64,7 +65,7 @@ impl Fault for CutFromServers {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms).of_server()) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "{} is isolated from the other servers", world.title(host));
         let links = links(host, world.plan.servers());
         block(world, host, links, self.ms);

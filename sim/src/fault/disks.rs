@@ -10,7 +10,9 @@ use crate::event_log::name;
 use crate::kernel::CheckOutcome;
 use crate::kernel::disk::{BitFlip, LostFile, ZeroedEnd};
 pub use crate::kernel::fault::LogPart;
+use crate::kernel::overlaps::Burden;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 /// The maximum duration of a mild full-disk fault, in milliseconds. Another server takes over as the leader while the
@@ -39,17 +41,10 @@ impl Fault for SlowDisk {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "the disk of {} is {} times slower", world.title(host), self.factor);
-        world.hosts[host].disk_factor = self.factor;
-        world.schedule(
-            Duration::from_millis(self.ms),
-            format!("the disk of {} returns to normal speed", name(host)),
-            move |world| {
-                world.hosts[host].disk_factor = 1;
-                Ok(())
-            },
-        );
+        let end = format!("the disk of {} returns to normal speed", name(host));
+        world.impose(vec![host], Burden::SlowSyncs(self.factor), self.ms, end);
         Ok(())
     }
 }
@@ -76,17 +71,10 @@ impl Fault for SlowFileTasks {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "file tasks on {} are {} times slower", world.title(host), self.factor);
-        world.hosts[host].job_factor = self.factor;
-        world.schedule(
-            Duration::from_millis(self.ms),
-            format!("file tasks on {} return to normal speed", name(host)),
-            move |world| {
-                world.hosts[host].job_factor = 1;
-                Ok(())
-            },
-        );
+        let end = format!("file tasks on {} return to normal speed", name(host));
+        world.impose(vec![host], Burden::SlowJobs(self.factor), self.ms, end);
         Ok(())
     }
 }
@@ -122,17 +110,10 @@ impl Fault for FullDisk {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "the disk of {} has only {} bytes free", world.title(host), self.spare);
-        world.hosts[host].disk.limit(Some(self.spare));
-        world.schedule(
-            Duration::from_millis(self.ms),
-            format!("the disk of {} has free space again", name(host)),
-            move |world| {
-                world.hosts[host].disk.limit(None);
-                Ok(())
-            },
-        );
+        let end = format!("the disk of {} has free space again", name(host));
+        world.impose(vec![host], Burden::FullDisk { spare: self.spare, copies_on_write: false }, self.ms, end);
         Ok(())
     }
 }
@@ -155,7 +136,11 @@ impl Fault for FailedSync {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE) else { return Ok(()) };
+        if world.has_exact_faults && world.hosts[host].disk.will_fail() {
+            world.skip_fault(Self::KIND.key, "the next sync of its target fails already");
+            return Ok(());
+        }
         log_fault!(world, [host], 0, "the next disk sync on {} will fail", world.title(host));
         world.hosts[host].disk.fail_next_sync();
         Ok(())
@@ -185,11 +170,16 @@ impl Fault for LyingSyncs {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let (host, replace) = (world.resolve(self.target), Duration::from_millis(self.wipe_ms));
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
+        let replace = Duration::from_millis(self.wipe_ms);
         // Skip a host that is down. When its server starts, it may set aside a previous server's log. If the disk faked
         // that sync, a power loss would restore the old log.
         if world.hosts[host].agent.is_none() {
             world.skip_fault(Self::KIND.key, "its target is down");
+            return Ok(());
+        }
+        if world.has_exact_faults && world.hosts[host].disk.is_lying() {
+            world.skip_fault(Self::KIND.key, "the disk of its target ignores syncs already");
             return Ok(());
         }
         world.hosts[host].disk.lie();
@@ -232,7 +222,7 @@ impl Fault for Wipe {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE) else { return Ok(()) };
         world.wipe_host(host, Duration::from_millis(self.down_ms), self.moves)
     }
 }
@@ -285,7 +275,7 @@ impl Fault for BitRot {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE.of_server()) else { return Ok(()) };
         let damage = BitFlip { concerns: self.file.selects() };
         world.damage_disk(Self::KIND.key, host, &damage, Duration::from_millis(self.wipe_ms), self.moves)
     }
@@ -317,7 +307,7 @@ impl Fault for LostFiles {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE.of_server()) else { return Ok(()) };
         let damage = LostFile { concerns: self.file.selects() };
         world.damage_disk(Self::KIND.key, host, &damage, Duration::from_millis(self.wipe_ms), self.moves)
     }
@@ -349,7 +339,7 @@ impl Fault for ZeroedLog {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE.of_server()) else { return Ok(()) };
         world.damage_disk(
             Self::KIND.key,
             host,
@@ -385,6 +375,11 @@ impl Fault for LostEnds {
     of_kind!();
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
+        // The recovery starts its server at once.
+        if (0..world.plan.servers()).any(|host| world.is_kept_down(host, Duration::ZERO)) {
+            world.skip_fault(Self::KIND.key, "another fault keeps a server down");
+            return Ok(());
+        }
         world.lose_ends(&ZeroedEnd { end: self.end }, Duration::from_millis(self.down_ms))
     }
 }

@@ -14,6 +14,7 @@ use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::kernel::disturbances::Channel;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
 use crate::plan::Plan;
 
@@ -59,7 +60,7 @@ impl Successor {
     }
 
     fn replace(self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(&self, self.target, Reach::PROCESS) else { return Ok(()) };
         if world.agent(host).is_none() {
             world.skip_fault(Self::KIND.key, "its target has left");
             return Ok(());
@@ -103,7 +104,7 @@ impl Fault for Blackout {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE) else { return Ok(()) };
         let down = Duration::from_millis(self.down_ms);
         log_fault!(world, [], 0, "all hosts lose power, and {} stays down for {}", name(host), span(down));
         world.fleet.straggler = world.agent(host).map(|_| host);
@@ -141,7 +142,7 @@ impl Fault for BlockedPort {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         let (channel, port) = match self.port {
             Port::Gossip => (Channel::Gossip, "gossip"),
             Port::Server => (Channel::Rpc, "server"),
@@ -178,7 +179,7 @@ impl Fault for DeadService {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "the service on {} dies", world.title(host));
         let end = end_after(world, self.ms);
         let until = world.fleet.outages.entry(host).or_default();
@@ -213,7 +214,8 @@ impl Fault for RotatedToken {
 
         log_fault!(world, [], self.ms, "the services keep using a deleted token");
         world.fleet.rotations += 1;
-        world.fleet.old_token_until = end_after(world, self.ms);
+        let earlier = if world.has_exact_faults { world.fleet.old_token_until } else { Instant::ZERO };
+        world.fleet.old_token_until = end_after(world, self.ms).max(earlier);
         Ok(())
     }
 }

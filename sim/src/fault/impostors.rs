@@ -17,6 +17,7 @@ use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::kernel::CheckOutcome;
 use crate::kernel::fault::IMPOSTOR;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 /// The attribute that an impostor shares with a member.
@@ -56,7 +57,7 @@ impl Fault for Impostor {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::PROCESS) else { return Ok(()) };
         let Some(agent) = &world.hosts[host].agent else {
             world.skip_fault(Self::KIND.key, "its target is down");
             return Ok(());

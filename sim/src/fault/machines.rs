@@ -6,6 +6,7 @@ use lictor_core::time::Duration;
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::kernel::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 /// The maximum duration of a mild pause, in milliseconds. A host that pauses for this long is not declared failed.
@@ -32,7 +33,7 @@ impl Fault for Crash {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        take_down(world, self.target, self.down_ms, false)
+        take_down(world, self, self.target, self.down_ms, false)
     }
 }
 
@@ -56,13 +57,20 @@ impl Fault for PowerCut {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        take_down(world, self.target, self.down_ms, true)
+        take_down(world, self, self.target, self.down_ms, true)
     }
 }
 
-fn take_down(world: &mut World, target: Target, down_ms: u64, power: bool) -> CheckOutcome {
-    let host = world.resolve(target);
-    log_fault!(world, [host], 0, "{} {}", world.title(host), if power { "loses power" } else { "crashes" });
+fn take_down(world: &mut World, fault: &dyn Fault, target: Target, down_ms: u64, power: bool) -> CheckOutcome {
+    // A crash can still extend the downtime of a stopped host, and a power cut also destroys its page cache.
+    let reach = if power { Reach::MACHINE } else { Reach::lasting(down_ms) };
+    let Some(host) = world.select(fault, target, reach) else { return Ok(()) };
+    let event = match world.agent(host) {
+        _ if power => "loses power",
+        None if world.has_exact_faults => "is already down, and stays down longer",
+        _ => "crashes",
+    };
+    log_fault!(world, [host], 0, "{} {event}", world.title(host));
     world.stop_host(host, power)?;
     world.start_after(Duration::from_millis(down_ms), host);
     Ok(())
@@ -120,7 +128,7 @@ impl Fault for Pause {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         world.pause_host(host, Duration::from_millis(self.ms));
         Ok(())
     }
@@ -147,7 +155,7 @@ impl Fault for Stall {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         world.stall_agent(host, Duration::from_millis(self.ms));
         Ok(())
     }
@@ -173,7 +181,7 @@ impl Fault for Drift {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::PERMANENT) else { return Ok(()) };
         world.set_drift(host, self.ppm);
         Ok(())
     }
@@ -199,7 +207,7 @@ impl Fault for ClockJump {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE) else { return Ok(()) };
         world.set_wall_clock(host, self.by_s);
         Ok(())
     }

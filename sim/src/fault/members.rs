@@ -8,6 +8,7 @@ use crate::event_log::name;
 use crate::kernel::CheckOutcome;
 pub use crate::kernel::fault::Return;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 fault! {
@@ -31,7 +32,7 @@ impl Fault for Move {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::MACHINE) else { return Ok(()) };
         world.move_host(host, Duration::from_millis(self.down_ms))
     }
 }
@@ -56,7 +57,7 @@ impl Fault for Decommission {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms).of_server()) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "{} is decommissioned as a server", world.title(host));
         world.hosts[host].decommissioned += 1;
         world.schedule(
@@ -124,7 +125,7 @@ impl Fault for Leave {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::PROCESS) else { return Ok(()) };
         world.leave(host, Duration::from_millis(self.down_ms), self.then);
         Ok(())
     }

@@ -8,6 +8,7 @@ use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::event_log::text::percent;
 use crate::kernel::messages::{Filter, MessageType, Treatment};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
 
 /// A host, or `None` for all hosts.
@@ -91,7 +92,10 @@ impl Fault for Intercept {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = self.target.map(|target| world.resolve(target));
+        let host = match self.target.map(|target| world.select(self, target, Reach::lasting(self.ms))) {
+            Some(None) => return Ok(()),
+            host => host.flatten(),
+        };
         let delay = Duration::from_millis(if self.action == Treatment::Drop { 0 } else { self.delay_ms });
         let messages = format!("{} messages", serde_json::json!(self.message)).replace('"', "`");
         let fate = match self.action {

@@ -11,7 +11,9 @@ use crate::event_log::name;
 use crate::event_log::text::{list, percent};
 use crate::kernel::CheckOutcome;
 use crate::kernel::net::{LossyNetwork, Narrow};
+use crate::kernel::overlaps::Burden;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 /// Maximum duration of a mild partition, in milliseconds. A mild partition leaves an indirect path between any two
@@ -70,12 +72,14 @@ impl Cut {
     }
 
     /// Logs the start of a partition, and returns the links to block. `ms` is the partition's duration in milliseconds.
-    /// `remark` is appended to the log line.
-    fn begin(&self, world: &mut World, ms: u64, remark: &str) -> Vec<(usize, usize)> {
+    /// `remark` is appended to the log line. Returns `None` if `fault` is skipped.
+    fn begin(&self, world: &mut World, fault: &dyn Fault, ms: u64, remark: &str) -> Option<Vec<(usize, usize)>> {
         let hosts = world.host_count();
         let hit = match self {
-            Self::Alone(target) | Self::Mute(target) | Self::Deaf(target) => vec![world.resolve(*target)],
-            Self::Clients => vec![world.resolve(Target::Leader)],
+            Self::Alone(target) | Self::Mute(target) | Self::Deaf(target) => {
+                vec![world.select(fault, *target, Reach::lasting(ms))?]
+            }
+            Self::Clients => vec![world.select(fault, Target::Leader, Reach::lasting(ms))?],
             Self::Halves(side) | Self::OneWay(side) => side.clone(),
             Self::Bridge(_) | Self::Ring => Vec::new(),
         };
@@ -103,7 +107,7 @@ impl Cut {
             }
         };
         let pairs = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
-        pairs.filter(|(from, to)| from != to && blocked(*from, *to)).collect()
+        Some(pairs.filter(|(from, to)| from != to && blocked(*from, *to)).collect())
     }
 
     /// Describes the partition. `hit` lists the affected hosts.
@@ -172,7 +176,7 @@ impl Fault for Partition {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let links = self.cut.begin(world, self.ms, "");
+        let Some(links) = self.cut.begin(world, self, self.ms, "") else { return Ok(()) };
         world.net.block(&links);
         let end = if self.plan_key() == ISOLATE { "the isolation ends" } else { "the partition heals" };
         world.schedule(Duration::from_millis(self.ms), end, move |world| {
@@ -208,7 +212,9 @@ impl Fault for Backlog {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let links = self.cut.begin(world, self.ms, " (messages are delayed, not lost)");
+        let Some(links) = self.cut.begin(world, self, self.ms, " (messages are delayed, not lost)") else {
+            return Ok(());
+        };
         world.net.hold(&links, world.now() + Duration::from_millis(self.ms));
         Ok(())
     }
@@ -288,17 +294,10 @@ impl Fault for SlowLink {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         log_fault!(world, [host], self.ms, "messages from {} are delayed by {} ms", world.title(host), self.extra_ms);
-        world.net.slow_down(host, Duration::from_millis(self.extra_ms));
-        world.schedule(
-            Duration::from_millis(self.ms),
-            format!("messages from {} are no longer delayed", name(host)),
-            move |world| {
-                world.net.slow_down(host, Duration::ZERO);
-                Ok(())
-            },
-        );
+        let end = format!("messages from {} are no longer delayed", name(host));
+        world.impose(vec![host], Burden::Latency(Duration::from_millis(self.extra_ms)), self.ms, end);
         Ok(())
     }
 }
@@ -335,7 +334,7 @@ impl Fault for NarrowLink {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let from = world.resolve(self.target);
+        let Some(from) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         log_fault!(
             world,
             [from],

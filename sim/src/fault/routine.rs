@@ -8,7 +8,9 @@ use super::machines::Crash;
 use super::{Common, Fault, Frame, ScheduledFault, Target, fault, of_kind};
 use crate::event_log::name;
 use crate::kernel::CheckOutcome;
+use crate::kernel::overlaps::Burden;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 /// Time between the end of one fault and the start of the next, in milliseconds.
@@ -43,8 +45,6 @@ impl Fault for FullDisks {
         let full: Vec<usize> = (0..=servers / 2).map(|offset| (first + offset) % servers).collect();
         for host in full.iter().copied() {
             log_fault!(world, [host], self.ms, "the disk of {} is full", world.title(host));
-            world.hosts[host].disk.limit(Some(0));
-            world.hosts[host].disk.copies_on_write = self.copy_on_write;
         }
         if self.restart {
             let crash = Crash { target: Target::Leader, down_ms: 0 };
@@ -52,10 +52,8 @@ impl Fault for FullDisks {
                 if world.phase() == crate::kernel::Phase::Faults { crash.begin(world) } else { Ok(()) }
             });
         }
-        world.schedule(Duration::from_millis(self.ms), "the disks have free space again", move |world| {
-            full.into_iter().for_each(|host| world.hosts[host].disk.limit(None));
-            Ok(())
-        });
+        let burden = Burden::FullDisk { spare: 0, copies_on_write: self.copy_on_write };
+        world.impose(full, burden, self.ms, "the disks have free space again".to_owned());
         Ok(())
     }
 }
@@ -87,10 +85,13 @@ impl Fault for Bandwidth {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = match self.target {
+        let drawn = match self.target {
             // Pick a server, because a client agent does not replicate the log.
-            Target::Follower => (world.resolve(Target::Leader) + 1) % world.plan.servers(),
-            target => world.resolve(target),
+            Target::Follower => (world.draw_host(Target::Leader) + 1) % world.plan.servers(),
+            target => world.draw_host(target),
+        };
+        let Some(host) = world.confirm(self, self.target, drawn, Reach::lasting(self.ms).of_server()) else {
+            return Ok(());
         };
         log_fault!(
             world,
@@ -100,15 +101,8 @@ impl Fault for Bandwidth {
             world.title(host),
             self.bytes_per_s
         );
-        world.net.throttle(host, Some(self.bytes_per_s));
-        world.schedule(
-            Duration::from_millis(self.ms),
-            format!("inbound bandwidth of {} is no longer limited", name(host)),
-            move |world| {
-                world.net.throttle(host, None);
-                Ok(())
-            },
-        );
+        let end = format!("inbound bandwidth of {} is no longer limited", name(host));
+        world.impose(vec![host], Burden::Bandwidth(self.bytes_per_s), self.ms, end);
         if self.down_ms == 0 {
             Ok(())
         } else {

@@ -7,6 +7,7 @@ use lictor_core::time::Duration;
 use super::{Common, Fault, Frame, ScheduledFault, Severity, Target, fault, of_kind};
 use crate::kernel::overload::{Flood, Overload};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
 
 fault! {
@@ -46,7 +47,7 @@ impl Fault for Runaway {
             return Ok(());
         }
 
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
         let stored = world.agents().map(|(_, agent)| agent.store().stored_bytes()).max().unwrap_or_default();
         let quota = stored.saturating_add(self.spare).max(1);
         log_fault!(

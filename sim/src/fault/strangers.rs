@@ -18,6 +18,7 @@ use lictor_core::wire::cluster_tag;
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::kernel::CheckOutcome;
+use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 /// The address from which the forged gossip is sent.
@@ -44,7 +45,7 @@ impl Fault for Stranger {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let to = world.resolve(self.target);
+        let Some(to) = world.select(self, self.target, Reach::PROCESS) else { return Ok(()) };
         if world.hosts[to].agent.is_none() {
             return Ok(());
         }

@@ -7,6 +7,7 @@ use lictor_core::time::Duration;
 use super::machines::ClockJump;
 use super::{Common, Fault, Frame, KINDS, ScheduledFault, Severity, Target, fault, mistakes, of_kind};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
 use crate::plan::Plan;
 
@@ -36,7 +37,7 @@ impl Fault for GracefulRestart {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let host = world.resolve(self.target);
+        let Some(host) = world.select(self, self.target, Reach::PROCESS) else { return Ok(()) };
         let target = &world.hosts[host];
         if target.agent.is_none() || target.is_stopping() || target.drain.is_some() {
             world.skip_fault(Self::KIND.key, "the agent is down or already stopping");

@@ -65,7 +65,7 @@ impl Gateway {
     ) -> Option<Delivery> {
         let immediately = |result| Some(Delivery { id, guest, result, kind: ResponseKind::Other });
         if world.agent(host).is_none() {
-            world.measure_refused_connection(guest);
+            world.measure_refused_connection(guest, host);
             return immediately(Err(io::ErrorKind::ConnectionRefused.into()));
         }
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());

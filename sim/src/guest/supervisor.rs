@@ -287,7 +287,10 @@ impl Supervisor {
             Step::Fault(fault) => match &fault.target {
                 Target::Guest(name) => {
                     let guest = self.guests.iter().position(|member| member.program.name == *name);
-                    guest.into_iter().for_each(|guest| self.inject_fault(world, guest, &fault));
+                    match guest {
+                        Some(guest) => self.inject_fault(world, guest, &fault),
+                        None => skip(world, &format!("there is no guest {name:?}")),
+                    }
                 }
                 Target::Holder | Target::Reader => self.armed.push(fault),
             },
@@ -363,10 +366,10 @@ impl Supervisor {
     fn inject_fault(&mut self, world: &mut World, guest: usize, fault: &GuestFault) {
         let (ms, duration) = (fault.ms, Duration::from_millis(fault.ms));
         let (member, until) = (&mut self.guests[guest], world.now() + duration);
-        if !member.is_running {
-            return;
-        }
         let name = &member.program.name;
+        if !member.is_running {
+            return skip(world, &format!("{name} is not running"));
+        }
         match fault.action {
             Action::Pause => {
                 log_fault!(world, [], ms, "{name} is paused");
@@ -387,9 +390,10 @@ impl Supervisor {
             }
             Action::Kill | Action::Restart => {
                 let down_ms = if fault.action == Action::Kill { ms } else { 0 };
+                let pause = member.paused_until.filter(|_| world.has_exact_faults).map(|end| end.since(world.now()));
                 log_fault!(world, [], down_ms, "{name} is killed");
                 self.counts.kills += 1;
-                self.kill(world, guest, Some(Duration::from_millis(down_ms)));
+                self.kill(world, guest, pause.max(Some(Duration::from_millis(down_ms))));
             }
             Action::DropReply => member.drops_next_reply = true,
         }
@@ -444,6 +448,17 @@ impl Supervisor {
     }
 }
 
+/// Reports a guest's fault that has no effect, if the plan has exact faults.
+fn skip(world: &mut World, why: &str) {
+    const KEY: &str = "guests.faults";
+
+    // The totals subtract the skipped faults from those that became due.
+    if world.has_exact_faults {
+        *world.stats.faults.entry(KEY).or_default() += 1;
+        world.skip_fault(KEY, why);
+    }
+}
+
 impl Workload for Supervisor {
     fn name(&self) -> &'static str {
         "guests"
@@ -494,9 +509,13 @@ impl Workload for Supervisor {
 
     fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
         self.observer.follow(world)?;
-        self.armed.clear();
+        for _ in self.armed.drain(..) {
+            skip(world, "no guest with its role got a response before the faults ended");
+        }
         for guest in 0..self.guests.len() {
-            self.guests[guest].drops_next_reply = false;
+            if std::mem::take(&mut self.guests[guest].drops_next_reply) {
+                skip(world, "its target wrote nothing before the faults ended");
+            }
             self.recover(world, guest, Instant::NEVER);
         }
         Ok(())

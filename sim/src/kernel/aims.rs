@@ -194,7 +194,7 @@ impl World {
     /// Schedules the faults that wait for `trigger`.
     pub(super) fn strike_at(&mut self, host: usize, trigger: Trigger) {
         while let Some(place) = self.aims.iter().position(|aim| aim.waits_for(host, trigger)) {
-            let Aim { after, strike, .. } = self.aims.swap_remove(place);
+            let Aim { after, strike, unfired, .. } = self.aims.swap_remove(place);
             *self.stats.faults.entry("aimed strike triggered").or_default() += 1;
 
             let cause = match trigger {
@@ -205,6 +205,9 @@ impl World {
             };
             self.schedule(after, format!("an aimed fault is triggered because {cause}"), move |world| {
                 if world.phase != Phase::Faults {
+                    if let Some(key) = unfired {
+                        world.skip_exact_fault(key, "the faults ended during its delay");
+                    }
                     return Ok(());
                 }
                 world.disturb_by_fault(None);

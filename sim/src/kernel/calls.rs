@@ -271,9 +271,10 @@ impl World {
 
     fn ask_by(&mut self, caller: Caller, host: usize, ask: Ask) -> Option<CallId> {
         if self.hosts[host].agent.is_none() {
-            self.stats.connections_refused += 1;
             if matches!(caller, Caller::Workload(_)) && !ask.is_hostile {
-                self.measure_refused_connection(ask.client);
+                self.measure_refused_connection(ask.client, host);
+            } else {
+                self.stats.connections_refused += 1;
             }
             return None;
         }
@@ -362,7 +363,7 @@ impl World {
     }
 
     /// Describes a call's sender, destination and request.
-    fn describe_call(&self, open: &OpenCall) -> String {
+    pub(super) fn describe_call(&self, open: &OpenCall) -> String {
         let (who, OpenCall { host, call, remote, .. }) = (self.describe_caller(open), open);
         let through = remote.map(|there| format!(", through {}", datacenter_name(there))).unwrap_or_default();
         let token = match &call.token {

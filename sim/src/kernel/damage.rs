@@ -160,7 +160,7 @@ impl World {
             return Ok(());
         }
         self.replace(host, moves)?;
-        self.start_host(host)
+        self.start_when_due(host)
     }
 
     /// Simulates a power loss that damages the disk, and checks the outcome. If the server refuses to start, an
@@ -232,6 +232,10 @@ impl World {
     /// replaces the disk.
     pub(crate) fn expose_lies(&mut self, host: usize, replace: Duration) -> CheckOutcome {
         if !self.hosts[host].disk.is_lying() {
+            self.skip_exact_fault(
+                "lying_syncs",
+                "the agent stopped or the faults ended before the disk lost any write",
+            );
             return Ok(());
         }
         if !self.may_damage("lying_syncs", host) {
@@ -371,6 +375,7 @@ impl World {
         }
         log_fault!(self, [host], 0, "{} is asked to leave", self.title(host));
         self.hosts[host].leaving = Some((down, then));
+        self.keep_down(host, down);
         self.tell(host, Request::Leave);
         if then == Return::Dies && self.hosts[host].plan.client {
             let (left, generation) = (self.net.round_trip() * 4, self.hosts[host].generation);

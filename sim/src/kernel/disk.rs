@@ -182,6 +182,11 @@ impl Disk {
         self.fails = true;
     }
 
+    /// Returns whether the next sync fails.
+    pub(crate) const fn will_fail(&self) -> bool {
+        self.fails
+    }
+
     /// Makes the disk acknowledge syncs without performing them.
     pub(crate) fn lie(&mut self) {
         self.lies = true;

@@ -34,6 +34,7 @@ mod mistakes;
 mod neighbor;
 pub(crate) mod net;
 pub(crate) mod oracle;
+pub(crate) mod overlaps;
 pub(crate) mod overload;
 mod packets;
 mod phases;
@@ -46,6 +47,7 @@ pub(crate) mod remote;
 pub(crate) mod rng;
 mod shared;
 mod shutdown;
+pub(crate) mod targets;
 pub(crate) mod trace;
 mod wall_clock;
 pub(crate) mod workload;
@@ -127,13 +129,14 @@ enum Event {
 
 /// A change to the world that a fault has scheduled.
 struct Action {
-    name: String,
+    /// The line for the event log, or `None` if `change` logs what it does.
+    name: Option<String>,
     change: Box<dyn FnOnce(&mut World) -> CheckOutcome + Send>,
 }
 
 impl fmt::Debug for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)
+        f.write_str(self.name.as_deref().unwrap_or("the end of a fault"))
     }
 }
 
@@ -184,6 +187,10 @@ pub struct World {
     /// The encoding of the message that the checkers are inspecting.
     pub(crate) outgoing_frame: Bytes,
     pub(crate) fault_rng: Rng,
+    /// Whether the plan sets [`plan::EXACT_FAULTS`].
+    pub(crate) has_exact_faults: bool,
+    selections: Vec<targets::Selection>,
+    overlaps: overlaps::Overlaps,
     phase: Phase,
     stage: final_scripts::Stage,
     /// The only workload whose clients still run, if the others have stopped before the end of the liveness phase.
@@ -265,6 +272,9 @@ impl World {
             net: Net::new(&plan.network, hosts, stream(seed, Stream::Network)),
             outgoing_frame: Bytes::new(),
             fault_rng: stream(seed, Stream::Faults),
+            has_exact_faults: plan.has_exact_faults(),
+            selections: Vec::new(),
+            overlaps: overlaps::Overlaps::default(),
             phase: Phase::Faults,
             stage: final_scripts::Stage::Recovering,
             sole_workload: None,
@@ -426,7 +436,9 @@ impl World {
                 self.note(Mark::Action, 0);
                 self.disturbances.pending -= 1;
                 self.disturb();
-                log_event!(self, Kind::Action, "{name}");
+                if let Some(name) = name {
+                    log_event!(self, Kind::Action, "{name}");
+                }
                 return change(self);
             }
             Event::Heal => return self.on_heal(),
@@ -444,7 +456,15 @@ impl World {
         name: impl Into<String>,
         change: impl FnOnce(&mut Self) -> CheckOutcome + Send + 'static,
     ) {
-        let action = Action { name: name.into(), change: Box::new(change) };
+        self.schedule_action(after, Action { name: Some(name.into()), change: Box::new(change) });
+    }
+
+    /// Schedules a change whose line in the event log depends on the state at its time.
+    fn schedule_silently(&mut self, after: Duration, change: impl FnOnce(&mut Self) -> CheckOutcome + Send + 'static) {
+        self.schedule_action(after, Action { name: None, change: Box::new(change) });
+    }
+
+    fn schedule_action(&mut self, after: Duration, action: Action) {
         self.disturbances.pending += 1;
         self.after(after, Event::Action(action));
     }

@@ -6,6 +6,7 @@ use lictor_core::api::Response;
 use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::time::Duration;
 
+use super::overlaps::Overlaps;
 use super::trace::Mark;
 use super::{Answer, CheckOutcome, Event, Phase, World, log_event};
 use crate::event_log::Kind;
@@ -36,6 +37,12 @@ impl World {
         for key in std::mem::take(&mut self.aims).into_iter().filter_map(|aim| aim.unfired) {
             self.skip_fault(key, "the event that it waited for did not occur before the faults ended");
         }
+        for host in 0..self.hosts.len() {
+            if self.hosts[host].disk.will_fail() {
+                self.skip_exact_fault("failed_sync", &format!("{} did not sync before the faults ended", name(host)));
+            }
+        }
+        self.overlaps = Overlaps::default();
         self.phase = Phase::Liveness { since: self.now };
         self.record.liveness_since = Some(self.now);
         for host in 0..self.hosts.len() {

@@ -61,7 +61,8 @@ pub struct Plan {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wan: Option<Box<WanPlan>>,
     /// The settings of all other workloads, indexed by their keys in [`workload::KINDS`](crate::workload::KINDS).
-    /// The key `max_outage` holds the longest allowed time without a successful write, such as `"5s"`.
+    /// The key `max_outage` holds the longest allowed time without a successful write, such as `"5s"`. The key
+    /// `exact_faults` is `true` if the faults follow the rules of hand-written plans.
     #[serde(flatten)]
     pub workloads: BTreeMap<String, Value>,
 }
@@ -312,6 +313,10 @@ pub(crate) const GUESTS: &str = "guests";
 /// The key under which a plan's `workloads` map stores the bound on outages.
 pub(crate) const MAX_OUTAGE: &str = "max_outage";
 
+/// The key under which a plan's `workloads` map records that its faults are *exact*: each does what the plan says, or is
+/// reported as skipped. Hand-written plans set the key. Drawn plans and older complete plans lack it, and keep their traces.
+pub(crate) const EXACT_FAULTS: &str = "exact_faults";
+
 /// The rule that an outage beyond this bound breaks.
 pub(crate) const OUTAGE_RULE: &str = "plan/max-outage";
 
@@ -407,7 +412,11 @@ impl Plan {
 
     /// Returns the keys of the plan's workloads.
     pub(crate) fn workload_keys(&self) -> impl Iterator<Item = &String> {
-        self.workloads.keys().filter(|key| self.has(key) && *key != MAX_OUTAGE)
+        self.workloads.keys().filter(|key| self.has(key) && ![MAX_OUTAGE, EXACT_FAULTS].contains(&key.as_str()))
+    }
+
+    pub(crate) fn has_exact_faults(&self) -> bool {
+        self.workloads.get(EXACT_FAULTS).is_some_and(|value| *value == true)
     }
 
     /// Returns whether the plan has a workload with the given key.

@@ -4,7 +4,6 @@ use lictor_core::recovery;
 use lictor_core::time::{Duration, Instant};
 
 use super::aims::Trigger;
-use super::fault::Target;
 use super::host::Host;
 use super::trace::Mark;
 use super::workload::HostChange;
@@ -139,11 +138,6 @@ impl World {
         Ok(())
     }
 
-    /// Schedules the start of a host.
-    pub fn start_after(&mut self, wait: Duration, host: usize) {
-        self.schedule(wait, format!("{} restarts", name(host)), move |world| world.start_host(host));
-    }
-
     pub(super) fn on_fault(&mut self, number: usize) -> CheckOutcome {
         if self.phase != Phase::Faults {
             return Ok(());
@@ -168,6 +162,13 @@ impl World {
         self.stats.damage.skipped += 1;
         self.stats.faults_by_key.entry(key).or_default().skipped += 1;
         log_event!(self, Kind::Action, "the fault `{key}` is skipped: {why}");
+    }
+
+    /// Records that a fault has had no effect after all. Only plans with exact faults count this.
+    pub(crate) fn skip_exact_fault(&mut self, key: &'static str, why: &str) {
+        if self.has_exact_faults {
+            self.skip_fault(key, why);
+        }
     }
 
     /// Cuts power to all machines simultaneously. Each machine restarts after a random delay of at most `down`.
@@ -220,7 +221,11 @@ impl World {
         log_fault!(self, [host], pause.as_millis() as u64, "{} is paused", self.title(host));
         let until = self.now + pause;
         self.hosts[host].paused_until = self.hosts[host].paused_until.max(until);
-        self.schedule(pause, format!("{} resumes", name(host)), move |world| {
+        self.keep_down(host, pause);
+        self.schedule_silently(pause, move |world| {
+            if world.agent(host).is_some() && !world.hosts[host].is_paused(world.now) {
+                log_event!(world, Kind::Action, "{} resumes", name(host));
+            }
             world.resume(host);
             Ok(())
         });
@@ -237,6 +242,7 @@ impl World {
         );
         let until = self.now + pause;
         self.hosts[host].stalled_until = self.hosts[host].stalled_until.max(until);
+        self.keep_stalled(host);
     }
 
     /// Moves a host's wall clock forward or back by `by_s` seconds. A running agent notices at its next reading.
@@ -271,22 +277,5 @@ impl World {
             return;
         }
         std::mem::take(&mut self.hosts[host].waiting).into_iter().for_each(|call| self.serve(call));
-    }
-
-    /// Resolves a fault's target to a host, based on the current leader.
-    pub fn resolve(&mut self, target: Target) -> usize {
-        let hosts = self.hosts.len() as u64;
-        let leader = self.leader();
-        match target {
-            Target::Host(host) => host,
-            Target::Leader => {
-                let any = self.fault_rng.below(hosts) as usize;
-                leader.unwrap_or(any)
-            }
-            Target::Follower => {
-                let any = self.fault_rng.below(hosts) as usize;
-                if leader == Some(any) { (any + 1) % self.hosts.len() } else { any }
-            }
-        }
     }
 }

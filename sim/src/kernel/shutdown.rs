@@ -54,6 +54,7 @@ impl World {
     /// Lets a running agent drain for `grace`, step down, and then stay down for `down`.
     pub(crate) fn restart_gracefully(&mut self, host: usize, grace: Duration, down: Duration) {
         self.begin_draining(host);
+        self.keep_down(host, grace + down);
         let generation = self.hosts[host].generation;
         self.schedule(grace, format!("{} has drained", name(host)), move |world| {
             if world.is_running(host, generation) {

@@ -44,12 +44,16 @@ pub(super) struct Args {
     /// Maximum number of seeds to try for each bug
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// Time limit for finding one bug, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    /// Time limit for finding one bug
+    #[arg(long, value_name = "TIME", default_value = "300", value_parser = parse_whole_seconds)]
     timeout: u64,
     /// Also search for bugs that an earlier run has already found
     #[arg(long)]
     again: bool,
+}
+
+fn parse_whole_seconds(text: &str) -> Result<u64, &'static str> {
+    crate::seed_options::parse_time(text).map(|time| time.as_secs())
 }
 
 /// A cached search result.

@@ -29,8 +29,8 @@ pub(crate) struct Args {
     /// Number of mutants
     #[arg(long, default_value_t = 150)]
     count: usize,
-    /// CPU time limit for each mutant, in seconds
-    #[arg(long, default_value_t = 120)]
+    /// CPU time limit for each mutant
+    #[arg(long, value_name = "TIME", default_value = "120", value_parser = super::parse_whole_seconds)]
     seconds: u64,
     /// Search only for the mutants with these numbers, for example to give earlier survivors more time
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]

@@ -34,8 +34,8 @@ use serde_json::{Map, Value, json};
 use crate::fault::ScheduledFault;
 use crate::guest::GuestFault;
 use crate::plan::{
-    ACCESS_KEY, ClientPlan, DatacenterPlan, HostPlan, LimitsPlan, MAX_HOSTS, MAX_OUTAGE, NetworkPlan, Plan, PoolPlan,
-    ScenarioName, SnapshotPlan, WITH_ACCESS_CONTROL, WanPlan,
+    ACCESS_KEY, ClientPlan, DatacenterPlan, EXACT_FAULTS, HostPlan, LimitsPlan, MAX_HOSTS, MAX_OUTAGE, NetworkPlan,
+    Plan, PoolPlan, ScenarioName, SnapshotPlan, WITH_ACCESS_CONTROL, WanPlan,
 };
 use crate::scenario::{self, Outline};
 use crate::workload;
@@ -53,7 +53,8 @@ const REQUIRED: [&str; 10] =
     ["seed", "scenario", "raft_multiplier", "hosts", "network", "clients", "keys", "trouble_ms", "calm_ms", "troubles"];
 
 /// The optional fields of a complete plan, other than the workloads.
-const OPTIONAL: [&str; 7] = ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan", MAX_OUTAGE];
+const OPTIONAL: [&str; 8] =
+    ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan", MAX_OUTAGE, EXACT_FAULTS];
 
 /// The field that marks a plan as complete.
 const COMPLETE: &str = "complete";
@@ -221,6 +222,9 @@ fn read_fields(root: &Node<'_>) -> Result<Plan, String> {
     if let Some(bound) = root.get(MAX_OUTAGE).filter(|bound| !bound.value.is_null()) {
         bound.nanos()?;
     }
+    if let Some(node) = root.get(EXACT_FAULTS).filter(|node| !node.value.is_boolean()) {
+        return Err(node.expected("true or false"));
+    }
     let is_complete = REQUIRED.iter().all(|key| fields.contains_key(*key));
     // A complete plan may fail to parse here because it contains short forms. The code below expands them, or reports
     // the error with its path.
@@ -351,7 +355,7 @@ fn read_scenario(node: &Node<'_>) -> Result<ScenarioName, String> {
 }
 
 /// Adds the faults to the plans of their datacenters. If the plan sets no duration, extends the fault phase to cover
-/// all faults.
+/// all faults. The faults of a hand-written plan are exact.
 fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(), String> {
     let mut entries = Vec::new();
     for list in ["troubles", "faults"].into_iter().filter_map(|key| root.get(key)) {
@@ -390,6 +394,9 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
         let plan = datacenter_mut(plan, number);
         plan.faults.sort_by_key(|fault| fault.at_ms);
         plan.fault_ms = plan.fault_ms.max(needed);
+        if !is_complete && !times.is_empty() {
+            plan.workloads.entry(EXACT_FAULTS.to_owned()).or_insert(Value::Bool(true));
+        }
     }
     let plans = datacenters(plan);
     match times.iter().find(|(_, datacenter, at_ms, _)| *at_ms >= plans[*datacenter].fault_ms) {

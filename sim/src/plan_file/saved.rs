@@ -11,7 +11,7 @@ use super::node::Node;
 use super::overlay::{host_name, scalar};
 use super::{COMPLETE, REQUIRED, check, datacenter_mut, datacenters, fields_of, read_fields};
 use crate::fault::spelling;
-use crate::plan::{GUESTS, MAX_OUTAGE, Plan};
+use crate::plan::{EXACT_FAULTS, GUESTS, MAX_OUTAGE, Plan};
 
 /// The lengths of the phases, each by its key in the file and by its serde name.
 const PHASES: [(&str, &str); 2] = [("duration", "trouble_ms"), ("recovery", "calm_ms")];
@@ -20,7 +20,7 @@ const PHASES: [(&str, &str); 2] = [("duration", "trouble_ms"), ("recovery", "cal
 const GUEST_TIMES: [(&str, &str); 2] = [("at", "at_ms"), ("for", "ms")];
 
 /// The keys that are written first, in their order.
-const FIRST: [&str; 7] = [COMPLETE, "seed", "scenario", "duration", "recovery", MAX_OUTAGE, "faults"];
+const FIRST: [&str; 8] = [COMPLETE, "seed", "scenario", "duration", "recovery", MAX_OUTAGE, EXACT_FAULTS, "faults"];
 
 impl Plan {
     /// Returns the text of a complete plan file, which [`Plan::load`] reads back unchanged.

@@ -21,9 +21,9 @@ use lictor_core::time::{Duration, Instant};
 
 use crate::check::{CheckOutcome, Checker, ensure};
 use crate::kernel::World;
-use crate::plan::Plan;
+use crate::plan::{OUTAGE_RULE, Plan};
 use crate::run::{Failure, Simulation};
-use passes::{PASSES, Pass};
+use passes::{FAULTS, PASSES, Pass};
 
 /// The number of additional seeds to try if the failure disappears when a part of the plan is removed. If none of these
 /// seeds reproduces the failure, the shrinker keeps that part.
@@ -126,6 +126,10 @@ impl Search<'_> {
     /// Applies the passes in stages until no pass makes progress. Later stages need more runs for less gain, so a stage
     /// runs only when the earlier stages make no progress.
     fn run(&mut self) -> Result<(), OutOfTime> {
+        // A shortened run may fail so narrowly that every fault seems necessary, so the faults go first. An outage always
+        // shrinks to just above its bound, which justifies further seeds.
+        let is_outage = self.best.failure.violation().rule == OUTAGE_RULE;
+        while self.apply(&FAULTS, 0)? || is_outage && self.apply(&FAULTS, OTHER_SEEDS)? {}
         while self.round(true, 0)? || self.round(false, 0)? || self.round(true, OTHER_SEEDS)? {}
         Ok(())
     }
@@ -136,14 +140,20 @@ impl Search<'_> {
         let mut has_shrunk = false;
         let rule = self.best.failure.violation().rule;
         for pass in PASSES.iter().filter(|pass| pass.removes_parts == removes_parts && pass.suits(&rule)) {
-            // A success changes the list of proposals. Resume at the same position, because the earlier proposals
-            // resemble those that were just rejected.
-            let mut place = 0;
-            while let Some(found) = self.first_failing(pass, other_seeds, place)? {
-                (place, has_shrunk) = (found, true);
-            }
+            has_shrunk |= self.apply(pass, other_seeds)?;
         }
         Ok(has_shrunk)
+    }
+
+    /// Tries each proposal of one pass, and returns whether the plan became smaller.
+    fn apply(&mut self, pass: &Pass, other_seeds: u64) -> Result<bool, OutOfTime> {
+        // A success changes the list of proposals. Resume at the same position, because the earlier proposals resemble
+        // those that were just rejected.
+        let mut resumes_at = None;
+        while let Some(found) = self.first_failing(pass, other_seeds, resumes_at.unwrap_or(0))? {
+            resumes_at = Some(found);
+        }
+        Ok(resumes_at.is_some())
     }
 
     /// Tries the simplified plans that `pass` proposes, skipping the first `from` of them. The first plan that

@@ -28,11 +28,14 @@ pub(super) struct Pass {
     propose: fn(&Plan, u64) -> Vec<Plan>,
 }
 
+/// The pass that removes faults.
+pub(super) const FAULTS: Pass = Pass { name: "faults", removes_parts: true, propose: fewer_faults };
+
 /// All shrinking passes, in order. Passes that make the plan faster to simulate come first, to save time in the later
 /// passes.
 pub(super) const PASSES: [Pass; 9] = [
     Pass { name: "the run length", removes_parts: true, propose: end_sooner },
-    Pass { name: "faults", removes_parts: true, propose: fewer_faults },
+    FAULTS,
     Pass { name: "clients", removes_parts: true, propose: fewer_clients },
     Pass { name: "workloads", removes_parts: true, propose: fewer_workloads },
     Pass { name: "hosts", removes_parts: true, propose: fewer_hosts },
@@ -116,26 +119,24 @@ fn end_sooner(plan: &Plan, failed_ms: u64) -> Vec<Plan> {
     let last = plan.faults.iter().map(|fault| fault.at_ms).max().unwrap_or(0);
     let half_way = after(last + plan.fault_ms.saturating_sub(last) / 2);
     let ends = [after(failed_ms), after(last), half_way].into_iter().filter(|end| *end < plan.fault_ms);
-    let mut plans: Vec<Plan> = ends
-        .map(|end| {
-            with(plan, |plan| {
-                plan.faults.retain(|fault| fault.at_ms <= failed_ms);
-                plan.fault_ms = end;
-            })
+    let ending_at = |end| {
+        with(plan, |plan| {
+            plan.faults.retain(|fault| fault.at_ms <= failed_ms);
+            plan.fault_ms = end;
         })
-        .collect();
-    plans.push(with(plan, |plan| plan.faults.retain(|fault| fault.at_ms <= failed_ms)));
-    plans
+    };
+    ends.map(ending_at).collect()
 }
 
-fn fewer_faults(plan: &Plan, _: u64) -> Vec<Plan> {
+fn fewer_faults(plan: &Plan, failed_ms: u64) -> Vec<Plan> {
+    let earlier = with(plan, |plan| plan.faults.retain(|fault| fault.at_ms <= failed_ms));
     let faults = chunks(0..plan.faults.len()).map(|chunk| with(plan, |plan| drop(plan.faults.drain(chunk))));
     let cuts = chunks(0..plan.wan.as_ref().map_or(0, |wan| wan.cuts.len())).map(|chunk| {
         with(plan, |plan| drop(plan.wan.as_mut().expect("the plan should have WAN partitions").cuts.drain(chunk)))
     });
     let of_guests = chunks(0..GuestFault::of(plan).map_or(0, |faults| faults.len()))
         .map(|chunk| with_guest_faults(plan, |faults| drop(faults.drain(chunk))));
-    faults.chain(cuts).chain(of_guests).collect()
+    [earlier].into_iter().chain(faults).chain(cuts).chain(of_guests).collect()
 }
 
 fn with_guest_faults(plan: &Plan, change: impl FnOnce(&mut Vec<GuestFault>)) -> Plan {

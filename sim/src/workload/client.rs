@@ -264,7 +264,7 @@ impl Workload for Clients {
             connection.host = self.client.pick_host(world);
         }
         if world.agent(connection.host).is_none() {
-            world.measure_refused_connection(client);
+            world.measure_refused_connection(client, connection.host);
         }
         let turn = Turn { rng: self.client.rng(world), client, host: connection.host };
         let step = if world.agent(turn.host).is_some() { self.traffic.next(world, turn) } else { None };

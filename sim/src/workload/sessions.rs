@@ -205,7 +205,8 @@ impl Traffic for SharedSessions {
             Answer::Reply(Ok(Response::Renewed(session))) => session.id,
             _ => return Ok(None),
         };
-        // A session lasts for twice its TTL.
+        // A session lasts for twice its TTL, and these clients do not care whether they renew in time.
+        world.abandon_session(id);
         let percent = *turn.rng.pick(&[20, 50, 120, 180, 195, 200, 400, 400]);
         let ttl = world.record.model.latest().session(id).and_then(|session| session.ttl.duration());
         self.renewals.insert(id, world.now() + ttl.unwrap_or(Duration::from_secs(2)) * percent / 100);

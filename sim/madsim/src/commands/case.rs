@@ -173,6 +173,7 @@ impl Case {
         for event in &report.events[report.events.len().saturating_sub(LAST_EVENTS)..] {
             complain!("{event}");
         }
+        complain!("build:   lictor-madsim {}", crate::revision::version());
         complain!("replay:  {} -v", self.command("run"));
     }
 }

@@ -27,7 +27,7 @@ const INTERRUPTED: u8 = 130;
 /// Each agent is a madsim node with its real settings parser, threads, disk writers, TLS, gossip, DNS and HTTP server.
 /// Clients on other nodes send HTTP requests, and judge the answers. The same plan always produces the same run.
 #[derive(Debug, Parser)]
-#[command(name = "lictor-madsim", version)]
+#[command(name = "lictor-madsim", version = crate::revision::version())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

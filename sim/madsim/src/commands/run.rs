@@ -21,10 +21,10 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     host: Vec<String>,
     /// Print only events at or after this simulated time
-    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, allow_negative_numbers = true)]
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds, allow_negative_numbers = true)]
     from: Option<f64>,
     /// Print only events up to this simulated time
-    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, allow_negative_numbers = true)]
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds, allow_negative_numbers = true)]
     to: Option<f64>,
     /// Check determinism: repeat the run in a second process, and compare the hashes of the traces
     #[arg(long)]
@@ -35,8 +35,8 @@ pub(super) struct Args {
 }
 
 fn parse_seconds(text: &str) -> Result<f64, String> {
-    let seconds = text.trim_end_matches('s').parse().ok().filter(|seconds: &f64| seconds.is_finite());
-    seconds.ok_or_else(|| format!("`{text}` is not a valid time: expected a number of seconds, such as 7.25"))
+    let time = crate::seed_options::parse_time(text).map_err(|why| format!("`{text}` is not a valid time: {why}"))?;
+    Ok(time.as_secs_f64())
 }
 
 impl Args {
@@ -87,6 +87,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
         result["seed"] = json!(case.plan.seed);
         result["trace"] = json!(report.trace);
         result["failure"] = json!(report.failure.as_ref().map(|failure| case.failure_json(failure)));
+        crate::revision::add_to(&mut result);
         say!("{result:#}");
     }
     if report.failure.is_some() {

@@ -27,12 +27,8 @@ pub(super) struct Args {
     #[arg(long)]
     jobs: Option<usize>,
     /// Stop after this time, in seconds or with a unit, and save the smallest plan found so far [default: 50]
-    #[arg(long, value_name = "SECONDS", value_parser = parse_timeout)]
+    #[arg(long, value_name = "TIME", value_parser = crate::seed_options::parse_time)]
     timeout: Option<Duration>,
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
-    text.parse().map(Duration::from_secs).or_else(|_| crate::seed_options::parse_time_limit(text))
 }
 
 pub(super) struct Options<'a> {

@@ -17,7 +17,7 @@ use super::case::{Source, SourceArgs};
 use super::{INTERRUPTED, jobs, shrink};
 use crate::job::{self, Stopped};
 use crate::report::{OUTAGE, Report, Totals, count};
-use crate::seed_options::{OPEN_END, Shard, fresh_seeds, parse_open_seeds, parse_time_limit};
+use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
 
 /// The duration of a swarm without `--seeds` and `--for`.
 const DEFAULT_TIME: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub(super) struct Args {
     #[arg(long, conflicts_with_all = ["seeds", "shard"])]
     fresh: bool,
     /// Start no new seed after this much real time, such as 30s or 10m [default without `--seeds`: 30s]
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_time_limit)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_time)]
     time_limit: Option<Duration>,
     /// Run only shard I of N: every Nth seed, starting with the Ith. Shards 1/N to N/N together run each seed once
     #[arg(long, value_name = "I/N", default_value = "1/1")]
@@ -53,6 +53,9 @@ pub(super) struct Args {
     /// Write the shrunk plan of the first failure to this file [default: ./NAME-SEED.min.json]
     #[arg(long, short, value_name = "FILE", conflicts_with = "no_shrink")]
     output: Option<PathBuf>,
+    /// Write the complete plan of every failing seed to this folder, as NAME-SEED.json
+    #[arg(long, value_name = "FOLDER")]
+    save_failures: Option<PathBuf>,
     /// After the verdict, print counters of what the runs exercised, and how often each rule was checked
     #[arg(long, short)]
     verbose: bool,
@@ -114,6 +117,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     let source = args.source.load()?;
     let seeds =
         args.shard.range(&if args.fresh { fresh_seeds() } else { args.seeds.clone().unwrap_or(0..OPEN_END) })?;
+    args.save_failures.as_deref().map_or(Ok(()), create_folder)?;
     let begin = Instant::now();
     let results = run_seeds(args, &source, &seeds);
     if let Some(Stopped::Error(why)) = results.stopped {
@@ -136,7 +140,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     }
     if args.json {
         let problems: Vec<String> = problem.iter().map(|problem| format!("{}: {problem}", source.name())).collect();
-        say!("{:#}", json!({ "verdict": verdict, "problems": problems, "swarms": [results.to_json(&source)] }));
+        let mut result = json!({ "verdict": verdict, "problems": problems, "swarms": [results.to_json(&source)] });
+        crate::revision::add_to(&mut result);
+        say!("{result:#}");
     }
     match report_failures(args, &source, &results) {
         Ok(()) | Err(Stopped::Interrupted) => Ok(status),
@@ -162,10 +168,14 @@ fn run_seeds(args: &Args, source: &Source, seeds: &Range<u64>) -> Results {
     };
     let work = || {
         while let Some(seed) = next_seed() {
-            match run(&source.case(Some(seed)).plan, &source.configs, 0) {
+            let case = source.case(Some(seed));
+            match run(&case.plan, &source.configs, 0) {
                 Ok(report) => {
                     if let Some(failure) = &report.failure {
                         bar.suspend(|| complain!("seed {seed} failed, found by {}: {}", failure.rule, failure.message));
+                        if let Some(folder) = &args.save_failures {
+                            bar.suspend(|| save_failure(folder, &case.stem, &case.plan.to_text()));
+                        }
                     }
                     bar.inc(1);
                     lock().1.add(seed, report);

@@ -25,6 +25,7 @@ pub(super) struct Agent {
     /// The graceful restarts, each until the new process is ready.
     pub(super) restarts: Spells,
     pub(super) pauses: Spells,
+    pub(super) isolations: Spells,
     pub(super) full_disks: Spells,
     pub(super) short_io: Spells,
     /// The abusers that may use up the memory for large responses.
@@ -67,6 +68,7 @@ impl Agent {
             outages: Spells::default(),
             restarts: Spells::default(),
             pauses: Spells::default(),
+            isolations: Spells::default(),
             full_disks: Spells::default(),
             short_io: Spells::default(),
             slow_readers: Spells::default(),

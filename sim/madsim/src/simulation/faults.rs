@@ -82,8 +82,14 @@ async fn resolve<'a>(run: &'a Rc<Run>, target: Target, kind: &Kind, random: &mut
         _ => Some(agent.number) != leader || run.agents.len() == 1,
     };
     let all: Vec<&Agent> = run.agents.iter().filter(has_role).collect();
-    let affected: Vec<&Agent> = all.iter().copied().filter(|agent| obstacle(kind, agent).is_none()).collect();
-    random.pick(if affected.is_empty() { &all } else { &affected })
+    let disturbance = |agent: &Agent| {
+        let is_away = agent.pauses.is_active() || agent.isolations.is_active();
+        let is_full = matches!(kind, Kind::FullDisk(_)) && agent.full_disks.is_active();
+        (obstacle(kind, agent).is_some(), !agent.host.is_running(), is_away, is_full)
+    };
+    let least = all.iter().map(|agent| disturbance(agent)).min();
+    let best: Vec<&Agent> = all.into_iter().filter(|agent| Some(disturbance(agent)) == least).collect();
+    random.pick(&best)
 }
 
 async fn hit_agent(run: &Run, fault: &Fault, agent: &Agent, length: Duration) {
@@ -145,6 +151,7 @@ async fn hit_cluster(run: &Run, fault: &Fault, target: Option<&Agent>, length: D
             });
         }
         Kind::Partition(cut) => {
+            let _isolation = target.map(|agent| agent.isolations.begin());
             let pairs = run.agents.iter().flat_map(|from| run.agents.iter().map(move |to| (from, to)));
             let is_cut = |(from, to): &(&Agent, &Agent)| from.number != to.number && blocks(run, cut, target, from, to);
             let links: Vec<_> = pairs.filter(is_cut).collect();

@@ -40,11 +40,16 @@ pub struct Args {
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Time limit for each phase to converge, in simulated seconds. The experiment ends if a phase exceeds the limit
-    #[arg(long, value_name = "SECONDS", default_value_t = 900, value_parser = clap::value_parser!(u32).range(60..))]
+    #[arg(long, value_name = "TIME", default_value_t = 900, value_parser = parse_limit)]
     pub limit: u32,
     /// Also print the progress of each phase in steps of five seconds
     #[arg(long)]
     pub timeline: bool,
+}
+
+fn parse_limit(text: &str) -> Result<u32, &'static str> {
+    let seconds = text.parse().ok().or_else(|| humantime::parse_duration(text).ok()?.as_secs().try_into().ok());
+    seconds.filter(|seconds| *seconds >= 60).ok_or("expected at least 60 seconds, such as 900 or 15m")
 }
 
 /// Runs the experiment, and returns its tables.

@@ -10,6 +10,7 @@ use super::{later, when_healthy};
 use crate::event_log::name;
 use crate::fault::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{Ask, CheckOutcome, World, log_fault};
 use crate::require;
 
@@ -49,7 +50,8 @@ impl SecondCluster {
     }
 
     fn make(self, world: &mut World) -> CheckOutcome {
-        let (host, servers) = (world.resolve(self.target), if self.three_servers { 3 } else { 1 });
+        let Some(host) = world.select(&self, self.target, Reach::PROCESS) else { return Ok(()) };
+        let servers = if self.three_servers { 3 } else { 1 };
         let mut neighbor = world.new_neighbor(servers, 1);
         if self.same_datacenter_id {
             share_datacenter_id(world, &mut neighbor);
@@ -177,6 +179,6 @@ fn connect_for(world: &mut World, neighbor: World, ms: u64, host: usize) {
     later(world, Duration::from_millis(ms), "the operator shuts down the second cluster", move |world| {
         world.disconnect();
         world.mistakes.is_busy = false;
-        world.start_host(host)
+        world.start_when_due(host)
     });
 }

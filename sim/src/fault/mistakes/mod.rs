@@ -12,6 +12,7 @@ use lictor_core::time::Duration;
 use super::draw::draw_common;
 use super::{Fault, Frame, Kind, Needs, ScheduledFault, Target};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, Phase, World};
 use crate::plan::Plan;
 pub(super) use clusters::{SecondCluster, SecondFounding};
@@ -84,9 +85,14 @@ pub(super) fn later(
     world.schedule(after, name, |world| if world.phase() == Phase::Faults { step(world) } else { Ok(()) });
 }
 
-/// Resolves a target to the host of a server.
-pub(super) fn resolve_server(world: &mut World, target: Target) -> usize {
+/// Returns the server that `fault` affects, or `None` if the fault is skipped.
+pub(super) fn select_server(world: &mut World, fault: &dyn Fault, target: Target, reach: Reach) -> Option<usize> {
     let servers = world.plan.servers();
-    let host = world.resolve(target) % servers;
-    if target == Target::Follower && world.leader() == Some(host) { (host + 1) % servers } else { host }
+    let host = world.draw_host(target) % servers;
+    let drawn = if target == Target::Follower && world.leader() == Some(host) { (host + 1) % servers } else { host };
+    if world.has_exact_faults && target.host().is_some_and(|named| named != drawn) {
+        world.skip_fault(fault.plan_key(), "its target is a client agent");
+        return None;
+    }
+    world.confirm(fault, target, drawn, reach.of_server())
 }

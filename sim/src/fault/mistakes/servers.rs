@@ -8,11 +8,12 @@ use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::{INTERVAL, later, resolve_server, when_healthy};
+use super::{INTERVAL, later, select_server, when_healthy};
 use crate::event_log::name;
 use crate::fault::machines::Crash;
 use crate::fault::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::targets::Reach;
 use crate::kernel::{Ask, CheckOutcome, World, log_fault};
 use crate::require;
 
@@ -37,7 +38,8 @@ impl Emptied {
     }
 
     fn make(self, world: &mut World) -> CheckOutcome {
-        let (host, down) = (resolve_server(world, self.target), Duration::from_millis(self.down_ms));
+        let Some(host) = select_server(world, &self, self.target, Reach::MACHINE) else { return Ok(()) };
+        let down = Duration::from_millis(self.down_ms);
         let Some(leader) = world.leader().filter(|leader| self.leader_crashes && *leader != host) else {
             return restart_empty(world, host, self.fixed_id, down);
         };
@@ -88,7 +90,8 @@ impl Exchange {
     }
 
     fn make(self, world: &mut World) -> CheckOutcome {
-        let (first, all) = (resolve_server(world, self.target), world.host_count());
+        let Some(first) = select_server(world, &self, self.target, Reach::MACHINE) else { return Ok(()) };
+        let all = world.host_count();
         let hosts: Vec<usize> = (0..self.count.clamp(2, all)).map(|offset| (first + offset) % all).collect();
         let mut addresses: Vec<_> = hosts.iter().map(|host| world.hosts[*host].address().ip()).collect();
         addresses.rotate_left(1);

@@ -10,20 +10,19 @@
 //!
 //! The measurement covers the time from the cluster's start-up until the clients stop. It does not affect the run.
 
+mod locks;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::exec::layout::DEFAULT_PREFIX;
-use lictor_core::id::{CallId, Index};
-use lictor_core::store::Command;
+use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
-use super::oracle::model::{Model, Version};
 use super::plan::{MAX_OUTAGE, Mix, OUTAGE_RULE, Plan};
 use super::remote::datacenter_name;
-use super::{Answer, CheckOutcome, OpenCall, World};
+use super::{Answer, CheckOutcome, OpenCall, World, log_event};
 use crate::event_log::text::{seconds, span};
+use crate::event_log::{Kind, name};
 use crate::stats::Outage;
 use crate::tally;
 use crate::violation::Violation;
@@ -53,6 +52,8 @@ pub(crate) struct Meter {
     blocked_since: Option<Instant>,
     /// The start of an outage that continues if the next write fails too.
     failing_since: Option<Instant>,
+    /// The sessions whose clients do not try to keep them.
+    abandoned: BTreeSet<SessionId>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,12 +109,15 @@ impl World {
     }
 
     /// Records that a client of the running workload cannot connect, because its agent is down.
-    pub(crate) fn measure_refused_connection(&mut self, client: usize) {
+    pub(crate) fn measure_refused_connection(&mut self, client: usize, host: usize) {
+        self.stats.connections_refused += 1;
         let Some(workload) = self.measured_workload() else { return };
         // An unknown client may have nothing to send.
         let Some(&is_writer) = self.meter.clients.get(&(workload, client)) else { return };
         self.follow_outage(is_writer);
-        self.count_request(true);
+        self.count_request(Some(requests::AGENT_IS_DOWN), |world| {
+            format!("{} client {client} cannot connect to {}", world.names[workload], name(host))
+        });
     }
 
     /// Records that a client hangs up.
@@ -128,9 +132,13 @@ impl World {
 
     /// Records the end of a request.
     pub(super) fn measure_answer(&mut self, id: CallId, open: &OpenCall, answer: &Answer) {
-        let Some(pending) = self.meter.open.remove(&id) else { return };
-        let has_failed = requests::has_failed(self, open, answer);
-        self.count_request(has_failed);
+        let Some(pending) = self.meter.open.remove(&id) else {
+            return self.follow_session(&open.call.request, answer, false);
+        };
+        let cause = requests::cause_of_failure(self, open, answer);
+        let has_failed = cause.is_some();
+        self.count_request(cause, |world| world.describe_call(open));
+        self.follow_session(&open.call.request, answer, has_failed);
         let Some(commit) = pending.writes_after else { return };
 
         // A check-and-set that returns false has gone through the log too. An answer without a commit proves nothing.
@@ -148,10 +156,17 @@ impl World {
         self.follow_outage(false);
     }
 
-    fn count_request(&mut self, has_failed: bool) {
-        if self.meter.stage == Stage::Measuring {
-            self.stats.impact.requests += 1;
-            self.stats.impact.failed_requests += u64::from(has_failed);
+    /// Counts a request that has ended. If it has failed, logs the cause and the result of `describe`.
+    fn count_request(&mut self, cause: Option<&'static str>, describe: impl FnOnce(&Self) -> String) {
+        if self.meter.stage != Stage::Measuring {
+            return;
+        }
+        let impact = &mut self.stats.impact;
+        impact.requests += 1;
+        if let Some(cause) = cause {
+            impact.failed_requests += 1;
+            *impact.failure_causes.entry(cause).or_default() += 1;
+            log_event!(self, Kind::FailedRequest, "{cause}: {}", describe(self));
         }
     }
 
@@ -198,7 +213,7 @@ impl World {
         }
         self.record_outage();
         self.meter.open.clear();
-        self.stats.impact.lost_locks = lost_locks(&self.record.model);
+        self.count_ended_locks();
         if self.meter.bound.is_some() {
             tally::checked(OUTAGE_RULE);
         }
@@ -279,16 +294,4 @@ impl World {
             && !self.net.is_server_port_blocked(one, other);
         runs(one) && runs(other) && (one == other || is_open)
     }
-}
-
-/// Counts the locks whose session ended although no client destroyed it. The keys of remote execution are not locks.
-fn lost_locks(model: &Model) -> u64 {
-    let is_lost = |pair: &&[Version]| {
-        let Some(holder) = pair[0].row.as_ref().and_then(|row| row.holder) else { return false };
-        let step = model.step(pair[1].index);
-        let is_destroyed = matches!(step.command, Some(Command::DestroySession { expired: false, .. }));
-        !is_destroyed && step.state.session(holder).is_none()
-    };
-    let keys = model.all_keys().filter(|key| !key.starts_with(DEFAULT_PREFIX.as_bytes()));
-    keys.map(|key| model.versions(key).windows(2).filter(is_lost).count() as u64).sum()
 }

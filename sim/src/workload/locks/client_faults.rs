@@ -28,6 +28,7 @@ impl LockClient {
             (2, Some(lease)) => {
                 log_event!(world, Kind::Client, "{} stops renewing its session", self.node);
                 lease.renews_at = Instant::NEVER;
+                world.abandon_session(lease.id);
                 None
             }
             (3, _) if self.plan.tie == Tie::Own => Some(self.registration(world, rng, CRITICAL)),

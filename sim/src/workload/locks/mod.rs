@@ -282,7 +282,11 @@ impl Traffic for LockClients {
         let n = connection % self.all.len();
         let client = &self.all[n];
         let now = world.now();
-        let request = if now < client.paused_until {
+        let is_paused = now < client.paused_until;
+        if let Some(lease) = client.session.filter(|lease| is_paused || lease.renews_at >= lease.until) {
+            world.abandon_session(lease.id);
+        }
+        let request = if is_paused {
             None
         } else if connection == 2 * self.all.len() {
             let read = read_options(rng, client.listed);
