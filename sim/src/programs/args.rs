@@ -183,7 +183,11 @@ struct FaultNames(PossibleValuesParser);
 
 fn fault_names() -> FaultNames {
     let faults = Action::value_variants().iter().filter_map(Action::to_possible_value);
-    let sets = [("default", "Every fault except index-zero and hang"), ("all", "Every fault"), ("none", "No fault")];
+    let sets = [
+        ("default", "Every fault except index-zero, hang and latency"),
+        ("all", "Every fault except latency"),
+        ("none", "No fault"),
+    ];
     FaultNames(PossibleValuesParser::new(faults.chain(sets.map(|(name, help)| PossibleValue::new(name).help(help)))))
 }
 
@@ -260,8 +264,9 @@ fn parse_key(text: &str) -> Result<String, String> {
 }
 
 fn parse_time(text: &str) -> Result<Duration, String> {
-    let time =
-        humantime::parse_duration(text).ok().filter(|time| (Duration::from_secs(1)..=MAX_DURATION).contains(time));
+    let time = crate::seed_options::parse_time(text)
+        .ok()
+        .filter(|time| (Duration::from_secs(1)..=MAX_DURATION).contains(time));
     time.ok_or_else(|| "expected a time from 1s to 24h, such as 40s or 2m".to_owned())
 }
 
@@ -294,7 +299,7 @@ impl TestArgs {
     pub(super) fn actions(&self) -> Vec<Action> {
         let is_selected = |action: &Action| {
             let covers = |name: &str| {
-                name == "all"
+                name == "all" && action.is_in_all()
                     || name == "default" && action.is_default()
                     || named::<Action>(name, "fault") == Ok(*action)
             };

@@ -56,6 +56,8 @@ pub(super) struct Live {
     start: Instant,
     last_step: std::time::Instant,
     isolated: BTreeSet<u64>,
+    /// The delay that `serve` adds to the HTTP responses of each host.
+    pub(super) delays: BTreeMap<u64, Duration>,
     /// A saved copy of the leader's view, and the time at which it was saved. Stale reads are served from this copy.
     frozen: Option<(Arc<View>, Instant)>,
     /// The calls whose replies will be discarded.
@@ -94,6 +96,7 @@ impl Live {
             hosts,
             last_step: std::time::Instant::now(),
             isolated: BTreeSet::new(),
+            delays: BTreeMap::new(),
             frozen: None,
             ignored,
             history_bytes: 0,

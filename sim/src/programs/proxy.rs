@@ -82,6 +82,8 @@ struct Open {
     alteration: Option<Alteration>,
     /// The index of the [`Floor`] when the request was sent to the agent.
     floor: u64,
+    /// The earliest time at which the client gets the response, once it is ready.
+    due: Option<Duration>,
 }
 
 /// The state of the `index-advance` fault.
@@ -133,7 +135,8 @@ impl Proxy {
             ),
         };
         parts.announce(&request);
-        self.open.push(Open { request, responder, began: parts.judge.facts.now, stage, alteration: None, floor: 0 });
+        let began = parts.judge.facts.now;
+        self.open.push(Open { request, responder, began, stage, alteration: None, floor: 0, due: None });
     }
 
     /// Returns whether a request's result fits within the memory limit. All open requests from one copy of the program
@@ -220,8 +223,15 @@ impl Proxy {
 
     /// Sends the completed responses to their clients, and drops the requests whose clients have disconnected.
     pub(super) fn deliver(&mut self, parts: &mut Parts) {
+        let now = parts.judge.facts.now;
+        for open in &mut self.open {
+            if open.due.is_none() && matches!(open.stage, Stage::Answered(..)) && parts.is_judged(&open.request) {
+                open.due = Some(now + parts.injector.delay_response(&parts.judge.facts, &open.request));
+            }
+        }
         let has_ended = |open: &mut Open| {
-            let is_complete = matches!(open.stage, Stage::Answered(..) | Stage::Broken(_));
+            let is_ready = matches!(open.stage, Stage::Answered(..) | Stage::Broken(_));
+            let is_complete = is_ready && open.due.is_none_or(|due| due <= now);
             open.responder.is_closed() || is_complete && !parts.injector.holds_reply(&open.request)
         };
         let ended: Vec<Open> = self.open.extract_if(.., has_ended).collect();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use http::StatusCode;
 use lictor_core::id::SessionId;
 
-use super::plan::{Action, Fault};
+use super::plan::{Action, DEFAULT_DELAY, Fault, duration_text};
 use crate::programs::exchange::{Kind, Request};
 use crate::programs::judge::{Ending, Facts};
 use crate::programs::text::copy_name;
@@ -21,6 +21,7 @@ const ERROR_TIME: Duration = Duration::from_secs(2);
 const ALTERATION_TIME: Duration = Duration::from_secs(3);
 const HOST_TIME: Duration = Duration::from_secs(6);
 const RESTART_TIME: Duration = Duration::from_secs(3);
+const LATENCY_TIME: Duration = Duration::from_secs(10);
 const OUTAGE_TIME: Duration = Duration::from_secs(60);
 
 /// The longest extension of a fault while a busy loop is suspected. On a busy machine, the evidence takes longer.
@@ -165,6 +166,10 @@ pub(super) struct Active {
     /// The time at which the injected fault was lifted. The fault still counts as active after this time, until the
     /// cluster has recovered.
     healed_at: Option<Duration>,
+    /// The delay of each response under `latency`.
+    delay: Duration,
+    /// The time at which the last delayed response is delivered.
+    delays_until: Duration,
 }
 
 impl Active {
@@ -215,6 +220,8 @@ impl Active {
             altered: BTreeSet::new(),
             writers: BTreeSet::new(),
             healed_at: None,
+            delay: fault.delay.unwrap_or(DEFAULT_DELAY),
+            delays_until: Duration::ZERO,
         };
         let text = format!("{}{trigger}", active.describe(facts, spelling));
         commands.push(Command::Began { copies: active.copies.clone(), label: active.label.clone(), text });
@@ -273,6 +280,7 @@ impl Active {
             Action::AgentRestart => format!("the agent of {who} stops, and loses its registrations"),
             Action::Outage => format!("the servers are unreachable for {who}"),
             Action::Hang => format!("the connections of {who} go silent"),
+            Action::Latency => format!("the responses to {who} are delayed by {}", duration_text(self.delay)),
         }
     }
 
@@ -284,6 +292,9 @@ impl Active {
         }
         let Some(healed_at) = self.healed_at else { return true };
         if !self.hosts.is_empty() && !cluster.is_healthy && facts.now < healed_at + RECOVERY_LIMIT {
+            return true;
+        }
+        if facts.now < self.delays_until {
             return true;
         }
         if self.action == Action::Hang && self.copies.iter().any(|copy| !facts.copies[*copy].unanswered.is_empty()) {
@@ -346,9 +357,12 @@ impl Active {
             Action::CutOff => Some(format!("the agent of {who} is reconnected")),
             Action::Isolate => Some(format!("{who} is reconnected")),
             Action::Crash => Some(format!("{who} starts again")),
-            Action::Stall | Action::Outage | Action::Reset | Action::ElectionErrors | Action::RateLimit => {
-                Some(format!("{who} gets normal responses again"))
-            }
+            Action::Stall
+            | Action::Outage
+            | Action::Reset
+            | Action::ElectionErrors
+            | Action::RateLimit
+            | Action::Latency => Some(format!("{who} gets normal responses again")),
             _ => None,
         };
         commands.push(Command::Ended { copies: self.copies.clone(), label: self.label.clone(), text });
@@ -367,6 +381,34 @@ impl Active {
     /// Returns whether the fault currently withholds the reply to a request.
     pub(super) fn holds_reply(&self, request: &Request) -> bool {
         self.action == Action::Stall && self.affects(request.copy) && request.kind == Kind::Watch
+    }
+
+    /// Returns how long the fault delays a response that is ready now.
+    pub(super) fn delay_response(&mut self, facts: &Facts, request: &Request) -> Duration {
+        let is_over = self.end_for(facts, request.copy).is_some_and(|end| facts.now >= end);
+        if self.action != Action::Latency || !self.affects(request.copy) || is_over {
+            return Duration::ZERO;
+        }
+        self.hits.entry(request.copy).or_insert(facts.now);
+        self.is_effective = true;
+        self.delays_until = facts.now + self.delay;
+        self.delay
+    }
+
+    /// Returns whether the fault keeps `host` down or isolated.
+    pub(super) fn disables(&self, host: u64) -> bool {
+        self.healed_at.is_none() && self.hosts.contains(&host)
+    }
+
+    /// Returns whether another fault's `command` would end this fault early.
+    pub(super) fn is_ended_by(&self, command: &Command) -> bool {
+        let is_down = matches!(self.action, Action::Crash | Action::AgentRestart);
+        match command {
+            Command::Restart(host) => is_down && self.disables(*host),
+            Command::Heal(host) => !is_down && self.disables(*host),
+            Command::SetCutOff(copy, false) => cuts_off(self.action) && self.copies.contains(copy),
+            _ => false,
+        }
     }
 
     /// Records that a request was sent or received a reply.
@@ -433,6 +475,7 @@ fn default_length(action: Action, copy: Option<usize>, facts: &Facts) -> (Durati
         Action::Kill | Action::Reset | Action::ElectionErrors | Action::RateLimit | Action::Hang => ERROR_TIME,
         Action::AgentRestart => RESTART_TIME,
         Action::Outage => OUTAGE_TIME,
+        Action::Latency => LATENCY_TIME,
         Action::IndexZero | Action::SpuriousWake | Action::StaleRead | Action::IndexAdvance => ALTERATION_TIME,
         Action::Crash | Action::Isolate => HOST_TIME,
         Action::Pause | Action::Stall | Action::CutOff => {

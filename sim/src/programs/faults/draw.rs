@@ -9,11 +9,11 @@ use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::Kind;
 use crate::spelling::Spelling;
 
-/// The number of rows of [`FAULTS`] from which the seed selects the first fault. They include every kind of fault.
+/// The number of rows of [`FAULTS`] from which the seed selects the first fault. They include every kind of `--faults all`.
 const FIRST_ROWS: usize = 20;
 
 /// The table of all faults that can be generated. The faults that expose the most common bugs come first.
-const FAULTS: [(Action, Target, Option<Kind>); 24] = [
+const FAULTS: [(Action, Target, Option<Kind>); 25] = [
     (Action::Pause, Target::Holder, Some(Kind::Write)),
     (Action::ElectionErrors, Target::All, None),
     (Action::DropReply, Target::Any, Some(Kind::Acquire)),
@@ -38,6 +38,7 @@ const FAULTS: [(Action, Target, Option<Kind>); 24] = [
     (Action::Pause, Target::Holder, Some(Kind::Read)),
     (Action::Invalidate, Target::Waiter, None),
     (Action::CutOff, Target::Waiter, None),
+    (Action::Latency, Target::All, None),
 ];
 
 /// The number of times that a plan repeats the set of faults. The time limit usually ends the run during the first
@@ -51,7 +52,9 @@ impl Plan {
     /// Generates a plan from a seed, using only the given kinds of fault. No fault begins after `duration`.
     pub(in crate::programs) fn draw(seed: u64, size: Size, actions: &[Action], duration: Duration) -> Self {
         let mut rng = Rng::seeded(seed);
-        let rows: Vec<_> = FAULTS.into_iter().filter(|(action, ..)| actions.contains(action)).collect();
+        let mut rows: Vec<_> = FAULTS.into_iter().filter(|(action, ..)| actions.contains(action)).collect();
+        // A fault that the user had to name must be among those that come first.
+        rows.sort_by_key(|(action, ..)| action.is_in_all());
         let mut faults = Vec::new();
         for _ in 0..ROUNDS {
             let mut left = rows.clone();
@@ -90,7 +93,8 @@ mod tests {
 
     #[test]
     fn any_twenty_consecutive_seeds_begin_with_every_kind_of_fault() {
-        let (all, size) = (Action::value_variants(), Size { servers: None, copies: None });
+        let all: &Vec<Action> = &Action::value_variants().iter().copied().filter(|action| action.is_in_all()).collect();
+        let size = Size { servers: None, copies: None };
         let first: BTreeSet<_> =
             (7..27).map(|seed| Plan::draw(seed, size, all, Duration::MAX).faults[0].action).collect();
         assert_eq!(first.len(), all.len());

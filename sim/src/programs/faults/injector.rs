@@ -120,7 +120,10 @@ impl Injector {
     /// trigger, injects it or skips it. `is_settled` says whether the tested program has recovered from all earlier
     /// faults.
     pub(in crate::programs) fn advance(&mut self, facts: &Facts, cluster: ClusterState, is_settled: bool) {
-        self.active.retain_mut(|(_, active)| active.advance(facts, cluster, &mut self.commands));
+        let mut endings = Vec::new();
+        self.active.retain_mut(|(_, active)| active.advance(facts, cluster, &mut endings));
+        endings.retain(|command| !self.active.iter().any(|(_, active)| active.is_ended_by(command)));
+        self.commands.append(&mut endings);
         self.expire_sessions(facts);
         self.has_recovered = is_settled && self.active.is_empty();
         let (now, is_drawn) = (facts.now, self.plan.fault_limit.is_some());
@@ -267,10 +270,18 @@ impl Injector {
             Target::Leader => return Some((Vec::new(), vec![cluster.leader?])),
             Target::Follower => {
                 let leader = cluster.leader?;
-                return Some((Vec::new(), vec![(1..=cluster.servers).find(|server| *server != leader)?]));
+                let is_free = |server: u64| server != leader && !self.active.iter().any(|(_, it)| it.disables(server));
+                return Some((Vec::new(), vec![(1..=cluster.servers).find(|server| is_free(*server))?]));
             }
             Target::Host(host) => {
                 let own_copy = host.checked_sub(cluster.servers + 1).map(|copy| copy as usize);
+                // No copy calls a server directly, so a server's latency applies to all of them.
+                if fault.action == Action::Latency {
+                    return Some((
+                        own_copy.map_or_else(|| (0..facts.copies.len()).collect(), |copy| vec![copy]),
+                        Vec::new(),
+                    ));
+                }
                 return Some((own_copy.into_iter().collect(), vec![host]));
             }
             _ if copies.is_empty() || !is_possible(fault, facts) => return None,
@@ -353,6 +364,16 @@ impl Injector {
             }
             None => Treatment::Proceed,
         }
+    }
+
+    /// Returns how long the active faults delay a response that is ready now.
+    pub(in crate::programs) fn delay_response(&mut self, facts: &Facts, request: &Request) -> Duration {
+        let delays = self.active.iter_mut().map(|(position, active)| {
+            let delay = active.delay_response(facts, request);
+            self.fired[*position].is_effective = active.is_effective;
+            delay
+        });
+        delays.max().unwrap_or_default()
     }
 
     /// Returns whether any active fault currently withholds the reply to a request.

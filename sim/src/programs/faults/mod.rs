@@ -12,4 +12,7 @@ mod tests;
 pub(super) use active::{Alteration, ClusterState, Command, Treatment};
 pub(super) use injector::Injector;
 pub(super) use parse::{Size, named};
-pub(super) use plan::{Action, Fault, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Plan, Target, name_of, spelling_of};
+pub(super) use plan::{
+    Action, DEFAULT_DELAY, Fault, MAX_COPIES, MAX_DELAY, MAX_DURATION, MAX_SERVERS, Plan, Target, duration_text,
+    name_of, spelling_of,
+};

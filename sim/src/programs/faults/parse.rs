@@ -6,7 +6,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::{Map, Value};
 
-use super::plan::{Action, Fault, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Plan, Target, name_of, spelling_of};
+use super::plan::{
+    Action, Fault, MAX_COPIES, MAX_DELAY, MAX_DURATION, MAX_SERVERS, Plan, Target, name_of, spelling_of,
+};
 use crate::programs::exchange::Kind;
 use crate::programs::text::{printable, read_file};
 use crate::spelling::Spelling;
@@ -18,7 +20,7 @@ const MAX_PLANS: usize = 1_000;
 const SHOWN: usize = 40;
 
 const PLAN_KEYS: [&str; 7] = ["seed", "servers", "copies", "client_agents", "duration", "faults", "comment"];
-const FAULT_KEYS: [&str; 5] = ["at", "on", "after", "for", "comment"];
+const FAULT_KEYS: [&str; 6] = ["at", "on", "after", "by", "for", "comment"];
 
 /// The cluster size from the command-line options. A field is `None` if its option was not given.
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +113,7 @@ impl Plan {
             at: duration(fields, "at")?,
             after: duration(fields, "after")?.unwrap_or_default(),
             length: duration(fields, "for")?,
+            delay: duration(fields, "by")?,
         };
         self.check(&fault).map(|()| fault)
     }
@@ -123,6 +126,12 @@ impl Plan {
             Fault { length: Some(_), .. } if !has_length => "this fault has no duration: remove `for`",
             Fault { length: Some(Duration::ZERO), action, .. } if action != Action::Kill => {
                 "`for` must be longer than 0s"
+            }
+            Fault { delay: Some(_), action, .. } if action != Action::Latency => {
+                "only `latency` has a delay: remove `by`"
+            }
+            Fault { delay: Some(delay), .. } if !(Duration::from_millis(1)..=MAX_DELAY).contains(&delay) => {
+                "`by` must be from 1ms to 1m"
             }
             Fault { at: Some(at), .. } if latest.is_some_and(|latest| at < latest) => {
                 "this fault's `at` is earlier than the `at` of a previous fault: list the faults in chronological \
@@ -144,7 +153,7 @@ impl Plan {
 
     fn target(&self, action: Action, value: &Value) -> Result<Target, String> {
         let (hosts, copies) = (u64::from(self.servers) + self.copies as u64, self.copies);
-        let (targets, expected): (Vec<Target>, _) = match action.is_for_host() {
+        let (mut targets, mut expected): (Vec<Target>, _) = match action.is_for_host() {
             true => (
                 [Target::Leader, Target::Follower].into_iter().chain((1..=hosts).map(Target::Host)).collect(),
                 format!(r#""leader", "follower", or "n1" to "n{hosts}""#),
@@ -157,6 +166,11 @@ impl Plan {
                 format!(r#""holder", "waiter", "any", "all", or "copy 1" to "copy {copies}""#),
             ),
         };
+        // `serve` records the agent.
+        if action == Action::Latency {
+            targets.extend((1..=hosts).map(Target::Host));
+            expected += &format!(r#", or the agents "n1" to "n{hosts}""#);
+        }
         let found = targets.into_iter().find(|target| value.as_str() == Some(&target.to_string()));
         found.ok_or_else(|| format!("there is no target {}: expected {expected}", shown(value)))
     }
@@ -235,6 +249,9 @@ mod tests {
             (r#"{"pause": "any", "for": 5}"#, "for: expected a duration"),
             (r#"{"pause": "any", "for": "0s"}"#, "longer than 0s"),
             (r#"{"invalidate": "any", "for": "1s"}"#, "has no duration"),
+            (r#"{"pause": "any", "by": "1s"}"#, "only `latency` has a delay"),
+            (r#"{"latency": "all", "by": "0s"}"#, "from 1ms to 1m"),
+            (r#"{"latency": "n4", "by": "2m"}"#, "from 1ms to 1m"),
         ] {
             let text = Plan::parse(&format!(r#"{{"faults": [{fault}]}}"#), UNSET).unwrap_err();
             assert!(text.starts_with("faults[0]: ") && text.contains(error), "{text}");

@@ -16,6 +16,10 @@ pub(in crate::programs) const MAX_COPIES: usize = 16;
 /// The maximum duration that a plan or an option may specify.
 pub(in crate::programs) const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The default and the maximum delay of a response under `latency`.
+pub(in crate::programs) const DEFAULT_DELAY: Duration = Duration::from_secs(1);
+pub(in crate::programs) const MAX_DELAY: Duration = Duration::from_secs(60);
+
 /// What a fault does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(in crate::programs) enum Action {
@@ -58,6 +62,8 @@ pub(in crate::programs) enum Action {
     Outage,
     /// Leave connections open and silent forever (not a default)
     Hang,
+    /// Deliver responses late (only if named)
+    Latency,
 }
 
 impl Action {
@@ -68,14 +74,19 @@ impl Action {
 
     /// Returns whether a current Consul can produce this fault by itself.
     pub(in crate::programs) const fn is_default(self) -> bool {
-        !matches!(self, Self::IndexZero | Self::Hang)
+        !matches!(self, Self::IndexZero | Self::Hang | Self::Latency)
+    }
+
+    /// Returns whether `--faults all` includes this fault. A new member would change the faults of existing seeds.
+    pub(in crate::programs) const fn is_in_all(self) -> bool {
+        !matches!(self, Self::Latency)
     }
 
     /// Returns the requests that the fault affects, or `None` if it has an effect without a further request.
     pub(super) const fn route(self) -> Option<Route> {
         match self {
             Self::Pause | Self::Kill | Self::Invalidate | Self::DropReply => None,
-            Self::Stall | Self::Reset | Self::Hang | Self::AgentRestart => Some(Route::Any),
+            Self::Stall | Self::Reset | Self::Hang | Self::Latency | Self::AgentRestart => Some(Route::Any),
             Self::CutOff | Self::Crash | Self::Isolate | Self::RateLimit | Self::Outage => Some(Route::Server),
             Self::ElectionErrors => Some(Route::Leader),
             Self::IndexBackwards | Self::IndexZero | Self::IndexAdvance | Self::SpuriousWake => Some(Route::Watch),
@@ -148,11 +159,13 @@ pub(in crate::programs) struct Fault {
     pub(in crate::programs) after: Duration,
     /// The duration of the fault, or `None` to choose a default that suits the program.
     pub(in crate::programs) length: Option<Duration>,
+    /// The delay of each response under `latency`, or `None` for the default.
+    pub(in crate::programs) delay: Option<Duration>,
 }
 
 impl Fault {
     pub(in crate::programs) const fn new(action: Action, target: Target) -> Self {
-        Self { action, target, on: None, at: None, after: Duration::ZERO, length: None }
+        Self { action, target, on: None, at: None, after: Duration::ZERO, length: None, delay: None }
     }
 
     /// Formats the fault as a JSON object on one line.
@@ -162,6 +175,7 @@ impl Fault {
             Some((self.action.name(spelling), self.target.to_string())),
             self.on.map(|kind| ("on".to_owned(), name_of(&kind))),
             (!self.after.is_zero()).then(|| ("after".to_owned(), duration_text(self.after))),
+            self.delay.map(|delay| ("by".to_owned(), duration_text(delay))),
             self.length.map(|length| ("for".to_owned(), duration_text(length))),
         ];
         let fields: Vec<String> =
@@ -170,7 +184,7 @@ impl Fault {
     }
 }
 
-fn duration_text(duration: Duration) -> String {
+pub(in crate::programs) fn duration_text(duration: Duration) -> String {
     match duration.subsec_millis() {
         0 => format!("{}s", duration.as_secs()),
         _ => format!("{}ms", duration.as_millis()),

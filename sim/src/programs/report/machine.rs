@@ -44,7 +44,7 @@ pub(in crate::programs) fn json(summary: &Summary) -> String {
         })
     });
     let (rule, message) = parts(summary.failures.first().and_then(|failure| failure.shrunk.outcome.verdict.as_ref()));
-    let result = json!({
+    let mut result = json!({
         "verdict": status_name(summary.status()),
         "rule": rule,
         "message": message.or(summary.inconclusive_reason),
@@ -55,6 +55,7 @@ pub(in crate::programs) fn json(summary: &Summary) -> String {
         "failures": summary.failures.iter().map(failure_json).collect::<Vec<_>>(),
         "checked": summary.rules(true),
     });
+    crate::revision::add_to(&mut result);
     format!("{result:#}\n")
 }
 

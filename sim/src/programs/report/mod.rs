@@ -140,9 +140,10 @@ impl Failure {
             .map(|fault| format!("Accept: --allow {}:{fault}\n", violation.rule.name()))
             .unwrap_or_default();
         format!(
-            "{headline}\n\n{story}\n{}\n{faults}Remedy: {}\n{allow}Replay: {}\nPage:   {}\n",
+            "{headline}\n\n{story}\n{}\n{faults}Remedy: {}\n{allow}Build:  lictor-sim {}\nReplay: {}\nPage:   {}\n",
             self.reproduction(),
             violation.rule.remedy(),
+            crate::revision::version(),
             files.replay,
             files.page.display()
         )

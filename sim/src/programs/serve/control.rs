@@ -8,7 +8,7 @@ use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, LOCATION, ORIGIN
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use super::page::{self, Addresses};
-use crate::programs::faults::{Action, Fault, Plan, Target};
+use crate::programs::faults::{Action, DEFAULT_DELAY, Fault, MAX_DELAY, Plan, Target};
 use crate::programs::host::port::plain;
 use crate::programs::live::Live;
 use crate::programs::text::{printable, seconds};
@@ -19,8 +19,10 @@ const MAX_FAULTS: usize = 1_000;
 
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
 
-const USAGE: &str =
-    "expected POST /crash/HOST, /restart/HOST, /isolate/HOST, /heal/HOST or /heal, or GET /, /status or /plan";
+const USAGE: &str = "expected POST /crash/HOST, /restart/HOST, /isolate/HOST, /latency/HOST/TIME, /heal/HOST or /heal, or GET /, /status or /plan";
+
+/// The status and the text with which a request is refused.
+type Refusal = (StatusCode, String);
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -93,35 +95,40 @@ impl Control {
     }
 
     /// Performs the action that a URL path names, and returns a description of the result.
-    fn act(&mut self, live: &mut Live, path: &str) -> Result<String, (StatusCode, String)> {
+    fn act(&mut self, live: &mut Live, path: &str) -> Result<String, Refusal> {
         let conflict = |text: String| Err((StatusCode::CONFLICT, text));
         let text = match path.trim_matches('/').split('/').collect::<Vec<_>>()[..] {
             ["heal"] => {
                 for host in 1..=live.hosts {
                     self.recover(live, Action::Isolate, host);
                     self.recover(live, Action::Crash, host);
+                    self.recover(live, Action::Latency, host);
                 }
                 "all agents are running and connected".to_owned()
             }
+            ["latency", name] => self.add_latency(live, name, DEFAULT_DELAY)?,
+            ["latency", name, time] => self.add_latency(live, name, parse_delay(time)?)?,
             [verb @ ("crash" | "restart" | "isolate" | "cut" | "heal"), name] => {
                 self.input_spelling = SERVE_ACTION.spelling_of(verb).or(self.input_spelling);
                 let isolated = ISOLATED.name(self.spelling());
                 let verb = if verb == "cut" { "isolate" } else { verb };
                 let host = find_host(live, name)?;
                 match verb {
-                    "crash" | "isolate" if self.plan.faults.len() >= MAX_FAULTS => {
-                        return conflict(format!("the plan already has {MAX_FAULTS} faults: restart the simulator"));
-                    }
                     "crash" if !live.cluster.is_running(host) => return conflict(format!("n{host} is already down")),
                     "isolate" if live.is_isolated(host) => return conflict(format!("n{host} is already {isolated}")),
                     "restart" if live.cluster.is_running(host) => {
                         return conflict(format!("n{host} is running: crash it first"));
                     }
-                    "heal" if !live.is_isolated(host) => return conflict(format!("n{host} is not {isolated}")),
-                    "crash" => self.inject(live, Action::Crash, host),
-                    "isolate" => self.inject(live, Action::Isolate, host),
+                    "heal" if !live.is_isolated(host) && !live.delays.contains_key(&host) => {
+                        return conflict(format!("n{host} is not {isolated}"));
+                    }
+                    "crash" => self.inject(live, Action::Crash, host, None)?,
+                    "isolate" => self.inject(live, Action::Isolate, host, None)?,
                     "restart" => self.recover(live, Action::Crash, host),
-                    _ => self.recover(live, Action::Isolate, host),
+                    _ => {
+                        self.recover(live, Action::Isolate, host);
+                        self.recover(live, Action::Latency, host);
+                    }
                 }
                 format!("n{host} is {}", page::state(live, host, self.spelling()))
             }
@@ -133,12 +140,31 @@ impl Control {
         Ok(text)
     }
 
-    fn inject(&mut self, live: &mut Live, action: Action, host: u64) {
-        match action {
-            Action::Crash => live.cluster.kill(host),
-            _ => live.isolate(host),
+    /// Delays the responses of the host `name`, instead of any earlier delay.
+    fn add_latency(&mut self, live: &mut Live, name: &str, delay: Duration) -> Result<String, Refusal> {
+        let host = find_host(live, name)?;
+        self.inject(live, Action::Latency, host, Some(delay))?;
+        Ok(format!("n{host} is {}", page::state(live, host, self.spelling())))
+    }
+
+    /// Begins and records a fault. Only `latency` has a `delay`.
+    fn inject(&mut self, live: &mut Live, action: Action, host: u64, delay: Option<Duration>) -> Result<(), Refusal> {
+        if self.plan.faults.len() >= MAX_FAULTS {
+            return Err((
+                StatusCode::CONFLICT,
+                format!("the plan already has {MAX_FAULTS} faults: restart the simulator"),
+            ));
         }
-        self.plan.faults.push(Fault { at: Some(live.now()), ..Fault::new(action, Target::Host(host)) });
+        match (action, delay) {
+            (_, Some(delay)) => {
+                self.recover(live, action, host);
+                live.delays.insert(host, delay);
+            }
+            (Action::Crash, None) => live.cluster.kill(host),
+            (_, None) => live.isolate(host),
+        }
+        self.plan.faults.push(Fault { at: Some(live.now()), delay, ..Fault::new(action, Target::Host(host)) });
+        Ok(())
     }
 
     /// Ends the given fault on a host, if that fault is active.
@@ -149,6 +175,7 @@ impl Control {
         end(fault, live.now());
         match action {
             Action::Crash => live.restart(host),
+            Action::Latency => drop(live.delays.remove(&host)),
             _ => live.heal(host),
         }
     }
@@ -158,7 +185,18 @@ fn end(fault: &mut Fault, now: Duration) {
     fault.length.get_or_insert((now - fault.at.unwrap_or(now)).max(Duration::from_millis(1)));
 }
 
-fn find_host(live: &Live, name: &str) -> Result<u64, (StatusCode, String)> {
+/// Parses a delay, and rounds it down to the milliseconds of a plan. A unit is required, because Toxiproxy's users would
+/// mean milliseconds.
+fn parse_delay(text: &str) -> Result<Duration, Refusal> {
+    let delay =
+        humantime::parse_duration(text).ok().filter(|delay| (Duration::from_millis(1)..=MAX_DELAY).contains(delay));
+    delay.map(|delay| Duration::from_millis(delay.as_millis() as u64)).ok_or_else(|| {
+        let why = format!("`{}` is not a valid delay: expected 1ms to 1m, such as 500ms", printable(text, 40));
+        (StatusCode::BAD_REQUEST, why)
+    })
+}
+
+fn find_host(live: &Live, name: &str) -> Result<u64, Refusal> {
     if name == "follower" {
         let is_follower = |host: &u64| live.cluster.is_running(*host) && live.cluster.leader() != Some(*host);
         return (1..=live.servers).find(is_follower).ok_or((StatusCode::CONFLICT, "no follower is running".to_owned()));

@@ -1,6 +1,7 @@
 //! The `lictor-sim serve` command, which runs a simulated cluster in real time for manual experiments.
 
 mod control;
+mod delays;
 mod page;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,6 +21,7 @@ use super::live::Live;
 use crate::interrupt::{self, is_interrupted};
 use crate::spelling::Spelling;
 use control::Control;
+use delays::DelayedResponses;
 use page::Addresses;
 
 /// The limit on the estimated size of all writes. The cluster becomes read-only when it exceeds this limit.
@@ -86,26 +88,30 @@ async fn run(args: &Args, spelling: Spelling) -> Result<(), String> {
         spelling,
     };
     let mut control = Control::new(addresses, plan, args.output.clone());
-    let mut open: Vec<(CallId, Question, Responder)> = Vec::new();
+    let mut open: Vec<Open> = Vec::new();
+    let mut delayed = DelayedResponses::default();
     while !is_interrupted() {
-        let arrival = tokio::time::timeout(live.idle_time(), arrivals.recv()).await.ok().flatten();
+        let arrival = tokio::time::timeout(delayed.idle_time(&live), arrivals.recv()).await.ok().flatten();
         live.step();
         live.cluster.take_changes();
         match arrival {
             Some(Arrival { port: CONTROL, request, responder }) => {
                 responder.respond(control.handle(&mut live, &request));
             }
-            Some(arrival) => open.extend(send(&mut live, arrival)),
+            Some(arrival) => open.extend(send(&mut live, &mut delayed, arrival)),
             None => {}
         }
-        for (call, question, responder) in std::mem::take(&mut open) {
-            match live.poll(call) {
-                Poll::Ready(Some(reply)) => responder.respond(question.respond(reply)),
+        for request in std::mem::take(&mut open) {
+            match live.poll(request.call) {
+                Poll::Ready(Some(reply)) => {
+                    delayed.respond(&live, request.host, request.responder, request.question.respond(reply));
+                }
                 Poll::Ready(None) => {}
-                Poll::Pending if responder.is_closed() => live.hang_up(call),
-                Poll::Pending => open.push((call, question, responder)),
+                Poll::Pending if request.responder.is_closed() => live.hang_up(request.call),
+                Poll::Pending => open.push(request),
             }
         }
+        delayed.deliver(&live);
     }
     if control.save(&live)? {
         say!("saved the faults to the plan file {}", args.output.display());
@@ -113,8 +119,21 @@ async fn run(args: &Args, spelling: Spelling) -> Result<(), String> {
     Ok(())
 }
 
+/// A request that an agent has not answered yet.
+struct Open {
+    host: u64,
+    call: CallId,
+    question: Question,
+    responder: Responder,
+}
+
 /// Forwards a request to its agent, or answers it immediately. Closes the connection if the agent is down.
-fn send(live: &mut Live, Arrival { port, request, responder }: Arrival) -> Option<(CallId, Question, Responder)> {
+fn send(
+    live: &mut Live,
+    delayed: &mut DelayedResponses,
+    Arrival { port, request, responder }: Arrival,
+) -> Option<Open> {
+    let host = port as u64;
     if live.history_bytes > MAX_HISTORY_BYTES && request.method() != Method::GET {
         let text = format!(
             "the simulator has stored {} MiB of writes and accepts no more: restart the simulator",
@@ -124,9 +143,11 @@ fn send(live: &mut Live, Arrival { port, request, responder }: Arrival) -> Optio
         return None;
     }
     match live.translate(request) {
-        Translation::Ask(question) => Some((live.send(port as u64, question.call.clone())?, question, responder)),
+        Translation::Ask(question) => {
+            Some(Open { host, call: live.send(host, question.call.clone())?, question, responder })
+        }
         Translation::Respond(response) | Translation::Unsupported(response) => {
-            responder.respond(response);
+            delayed.respond(live, host, responder, response);
             None
         }
     }

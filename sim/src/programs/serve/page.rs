@@ -5,6 +5,7 @@ use std::path::Path;
 
 use maud::{Markup, html};
 
+use crate::programs::faults::duration_text;
 use crate::programs::live::Live;
 use crate::programs::report::document;
 use crate::programs::text::count;
@@ -27,11 +28,15 @@ fn role(live: &Live, host: u64) -> &'static str {
 
 pub(super) fn state(live: &Live, host: u64, spelling: Spelling) -> String {
     let isolated = ISOLATED.name(spelling);
-    match (live.cluster.is_running(host), live.is_isolated(host)) {
+    let state = match (live.cluster.is_running(host), live.is_isolated(host)) {
         (true, false) => "running".to_owned(),
         (true, true) => isolated.to_owned(),
         (false, false) => "down".to_owned(),
         (false, true) => format!("down and {isolated}"),
+    };
+    match live.delays.get(&host) {
+        Some(delay) => format!("{state}, with a latency of {}", duration_text(*delay)),
+        None => state,
     }
 }
 
@@ -80,7 +85,8 @@ fn commands(control: SocketAddr) -> String {
         ("-X POST ", "crash/leader", "kill an agent: leader, n1, n2, ..."),
         ("-X POST ", "restart/n1", "start it again"),
         ("-X POST ", "isolate/n2", "isolate an agent from the others"),
-        ("-X POST ", "heal/n2", "reconnect it"),
+        ("-X POST ", "latency/n2/500ms", "delay its HTTP responses"),
+        ("-X POST ", "heal/n2", "end its isolation and its latency"),
         ("-X POST ", "heal", "end all faults"),
         ("", "status", "list the agents"),
         ("", "plan", "print the actions as a plan"),
@@ -114,17 +120,20 @@ pub(super) fn page(addresses: &Addresses, live: &Live, plan: &str) -> String {
             tr { th { "agent" } th { "address" } th { "role" } th { "state" } th { "node in the catalog" } th { "actions" } }
             @for (host, address) in (1..).zip(&addresses.agents) {
                 @let (is_running, is_isolated) = (live.cluster.is_running(host), live.is_isolated(host));
+                @let is_slow = live.delays.contains_key(&host);
                 tr {
                     td { "n" (host) }
                     td { code { (address) } }
                     td { (role(live, host)) }
-                    td.wrong[!is_running || is_isolated] { (state(live, host, Spelling::New)) }
+                    td.wrong[!is_running || is_isolated || is_slow] { (state(live, host, Spelling::New)) }
                     td { (catalog_state(live, host)) }
                     td {
                         @if is_running { (button(&format!("crash/n{host}"), "Crash")) }
                         @else { (button(&format!("restart/n{host}"), "Restart")) }
                         @if is_isolated { (button(&format!("heal/n{host}"), "Reconnect")) }
                         @else { (button(&format!("isolate/n{host}"), "Isolate")) }
+                        @if !is_slow { (button(&format!("latency/n{host}"), "Add latency")) }
+                        @else if !is_isolated { (button(&format!("heal/n{host}"), "End latency")) }
                     }
                 }
             }
