@@ -308,6 +308,12 @@ impl Plan {
         }
         if name.name == mixed::NAME && preset.scale == Scale::Small {
             crate::workload::crowd::add(&mut plan);
+            if let Some(pool) = plan.pool.as_mut().filter(|_| rng.one_in(5)) {
+                slow_down_repairs(pool);
+            }
+        }
+        if name.name == mixed::NAME {
+            crate::workload::registrations::add_overlaps(&mut plan);
         }
         if plan.has(bootstrap::KIND.key) {
             fault::add_founding_crashes(&mut rng, &mut plan.faults);
@@ -382,6 +388,13 @@ fn draw_pool(rng: &mut Rng, preset: &Preset<'_>, services: usize) -> PoolPlan {
         services: if forms { services } else { 0 },
         encrypted: false,
     }
+}
+
+/// Gives the periodic repairs their intervals of production. A fast repair hides a missing prompt reaction.
+const fn slow_down_repairs(pool: &mut PoolPlan) {
+    pool.push_pull_ms = 30_000;
+    pool.reconnect_ms = 30_000;
+    pool.sync_ms = 60_000;
 }
 
 fn draw_network(rng: &mut Rng) -> NetworkPlan {

@@ -43,10 +43,11 @@ const ROUND: [Slot; 11] = [
 
 const ROUND_SEEDS: u64 = ROUND.len() as u64;
 
-/// The related workloads of a small world, which has two to four of them.
+/// The related workloads of a small world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Subject {
     always: &'static [&'static str],
+    /// The workloads from which the world gets up to two more.
     optional: &'static [&'static str],
 }
 
@@ -56,20 +57,20 @@ const SESSIONS: Subject = Subject {
 };
 const EXEC: Subject =
     Subject { always: &["exec", "registrar"], optional: &["administrator", "upgrade", "keyring", "bystanders"] };
-const SERVICES: Subject = Subject {
-    always: &["registrar"],
-    optional: &["filters", "names", "service_watchers", "copies", "changes", "users"],
-};
-const KEYS: Subject = Subject {
-    always: &["transactions", "expiry"],
-    optional: &["history", "changes", "copies", "archives", "sessions"],
-};
-const HEALTH: Subject =
-    Subject { always: &["checks", "bystanders"], optional: &["registrar", "administrator", "copies"] };
-const ACCESS: Subject =
-    Subject { always: &["transactions"], optional: &["login", "audit", "copies", "changes", "filters"] };
+
+// These subjects take turns. They are rare, so each of their worlds has all of their workloads.
+const SERVICES: Subject =
+    Subject::with_all(&["registrar", "filters", "names", "service_watchers", "copies", "changes", "users"]);
+const KEYS: Subject =
+    Subject::with_all(&["transactions", "expiry", "history", "changes", "copies", "archives", "sessions"]);
+const HEALTH: Subject = Subject::with_all(&["checks", "bystanders", "registrar", "administrator", "copies"]);
+const ACCESS: Subject = Subject::with_all(&["transactions", "login", "audit", "copies", "changes", "filters"]);
 
 impl Subject {
+    const fn with_all(always: &'static [&'static str]) -> Self {
+        Self { always, optional: &[] }
+    }
+
     fn draw(self, rng: &mut Rng) -> Set {
         let mut set: Set = self.always.iter().map(|name| only(name)).sum();
         let size = *rng.pick(&[2, 2, 3, 4]);
@@ -370,12 +371,22 @@ mod tests {
                 Slot::BareStorm => {
                     workloads == 0 && !plan.has_access_control() && plan.faults.len() > 8 && plan.snapshots.is_some()
                 }
-                Slot::Small(_) => (2..=4).contains(&workloads) && plan.servers() <= 3,
+                Slot::Small(_) => {
+                    let always = subject(plan.seed).unwrap().always.len();
+                    (always..=always.max(4)).contains(&workloads) && plan.servers() <= 3
+                }
                 Slot::Fleet => workloads <= 1 && fault::fleet::is_planned(&plan),
                 Slot::Large => workloads > 0,
             };
             assert!(has_size && plan.check().is_ok(), "{}", plan.summary());
         }
+    }
+
+    #[test]
+    fn some_small_worlds_keep_the_repair_timers_of_production() {
+        let small = draw((0..20 * ROUND_SEEDS).filter(|seed| subject(*seed).is_some()));
+        let intervals: BTreeSet<u64> = small.map(|plan| plan.pool.unwrap().sync_ms).collect();
+        assert_eq!(intervals, [3_000, 60_000].into());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! In each wave, equal watchers block on a client agent. The key then changes, while transactions read it many times
 //! over, which makes large replies from little data. A bystander sends a small read through the same agent.
 //! Transactions also arrive at all client agents around the first faults, so that some receivers fail during a transfer.
-//! Meanwhile, drivers report backlogs of replies.
+//! Meanwhile, drivers report backlogs of replies. The [key clients](super::keys) can join in, with random keys and timing.
 //! [`ReplyBudget`] watches the transfers, and the standard checkers judge the results, services and sessions.
 
 use lictor_core::api::kv::{self, PutMode};
@@ -75,18 +75,20 @@ struct Settings {
     waves: u32,
     /// The number of watchers in a wave, and also of transactions.
     readers: u32,
+    /// Whether the key clients write large values, and overlap their watches.
+    key_clients: bool,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { server_mib: 4, client_mib: 4, waves: 3, readers: 5 }
+        Self { server_mib: 4, client_mib: 4, waves: 3, readers: 5, key_clients: false }
     }
 }
 
 impl Settings {
     fn draw(rng: &mut Rng) -> Self {
         // With large servers, the replies wait at the receiver instead.
-        Self { server_mib: *rng.pick(&[4, 4, 1_024]), ..Self::default() }
+        Self { server_mib: *rng.pick(&[4, 4, 1_024]), key_clients: true, ..Self::default() }
     }
 }
 
@@ -98,6 +100,11 @@ pub(crate) fn add(plan: &mut Plan) {
     if plan.servers() < plan.hosts.len() && !plan.has(archives::KIND.key) && !has_slow_link && rng.one_in(2) {
         plan.workloads.insert(KEY.to_owned(), json(&Settings::draw(rng)));
     }
+}
+
+/// Returns whether the plan's key clients form a crowd too.
+pub(super) fn includes_key_clients(plan: &Plan) -> bool {
+    plan.workloads.get(KEY).is_some_and(|settings| read::<Settings>(settings.clone()).is_ok_and(|it| it.key_clients))
 }
 
 #[derive(Debug)]

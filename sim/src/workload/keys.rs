@@ -1,26 +1,36 @@
 //! The key-value clients, which are part of every plan. Each client runs one operation at a time, and remembers the
 //! indexes that it last saw for use in `?cas=` and `?index=`.
+//!
+//! In a [crowd](super::crowd), some values are large, and *companions* overlap a client's operation with watches at the same
+//! agent. The agent may answer equal watches from one copy, and must keep the others apart.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::api::{Consistency, ReadOptions};
-use lictor_core::id::Index;
+use lictor_core::id::{CallId, Index};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::Workload;
 use super::client::{Clients, Habits, Step, Traffic, Turn};
+use super::{Workload, crowd};
 use crate::kernel::history::{self, OpId, Outcome};
 use crate::kernel::rng::RngExt as _;
-use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::kernel::{Answer, Ask, CheckOutcome, OpenCall, World};
 use crate::plan::{ClientPlan, KEYS, PREFIXES, Plan};
+
+/// The size from which a reply travels in chunks, and a client agent serves plain reads from its copy of a key.
+const LARGE_BYTES: u64 = 16 << 10;
+
+/// The maximum number of open companions.
+const MAX_COMPANIONS: usize = 8;
 
 /// The workload that runs all key-value clients.
 #[derive(Debug)]
 pub struct KeyClients {
     all: Vec<Client>,
+    companions: Vec<CallId>,
 }
 
 impl KeyClients {
@@ -28,6 +38,7 @@ impl KeyClients {
         let client = |client: &ClientPlan| Client {
             plan: client.clone(),
             keys: plan.keys,
+            is_in_crowd: crowd::includes_key_clients(plan),
             modified: BTreeMap::new(),
             watched: BTreeMap::new(),
         };
@@ -36,7 +47,19 @@ impl KeyClients {
             host: client.host,
             switches_percent: client.switches_host_percent,
         });
-        Clients::with_habits(Self { all: plan.clients.iter().map(client).collect() }, habits)
+        Clients::with_habits(Self { all: plan.clients.iter().map(client).collect(), companions: Vec::new() }, habits)
+    }
+
+    /// Sends a few watches, most of which are equal.
+    fn send_companions(&mut self, world: &mut World, turn: &mut Turn<'_>) {
+        self.companions.retain(|id| world.open_call(*id).is_some());
+        let client = &self.all[turn.client];
+        let usual = client.watch(turn.rng);
+        for _ in 0..(turn.rng.between(1, 4) as usize).min(MAX_COMPANIONS - self.companions.len()) {
+            let watch = if turn.rng.one_in(4) { client.watch(turn.rng) } else { usual.clone() };
+            let ask = client.operation(turn.rng, watch).by(self.all.len() + turn.client);
+            self.companions.extend(world.ask(turn.host, ask));
+        }
     }
 }
 
@@ -44,14 +67,30 @@ impl Workload for KeyClients {
     fn name(&self) -> &'static str {
         "keys"
     }
+
+    fn handle_answer(&mut self, _: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        let client = call.client % self.all.len();
+        if let lictor_core::api::Request::Kv(request) = &call.call.request {
+            self.all[client].learn(request, &answer.outcome());
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self, world: &mut World) -> CheckOutcome {
+        self.companions.retain(|id| world.open_call(*id).is_some());
+        self.companions.drain(..).for_each(|id| world.cancel(id));
+        Ok(())
+    }
 }
 
 impl Traffic for KeyClients {
-    fn next(&mut self, world: &mut World, Turn { rng, client, .. }: Turn<'_>) -> Option<Step> {
-        let client = &self.all[client];
-        let request = client.next_request(rng, world.record.next_op());
-        let timeout = client.timeout(rng, history::blocks(&request));
-        Some(Ask::operation(request).within(timeout).leaves_silently_if(rng.one_in(5)).into())
+    fn next(&mut self, world: &mut World, mut turn: Turn<'_>) -> Option<Step> {
+        if self.all[turn.client].is_in_crowd && turn.rng.one_in(4) {
+            self.send_companions(world, &mut turn);
+        }
+        let client = &self.all[turn.client];
+        let request = client.next_request(turn.rng, world.record.next_op());
+        Some(client.operation(turn.rng, request).into())
     }
 
     fn answered(
@@ -73,6 +112,7 @@ impl Traffic for KeyClients {
 struct Client {
     plan: ClientPlan,
     keys: usize,
+    is_in_crowd: bool,
     /// The last modify index that the client saw for each key.
     modified: BTreeMap<Bytes, Index>,
     /// The last index that the client received for each key or prefix. The `bool` is `true` for a key and `false` for a
@@ -81,6 +121,11 @@ struct Client {
 }
 
 impl Client {
+    fn operation(&self, rng: &mut Rng, request: Request) -> Ask {
+        let timeout = self.timeout(rng, history::blocks(&request));
+        Ask::operation(request).within(timeout).leaves_silently_if(rng.one_in(5))
+    }
+
     /// Returns a random timeout for the next operation. `blocks` is the wait time if the operation is a blocking query.
     fn timeout(&self, rng: &mut Rng, blocks: Option<Duration>) -> Duration {
         let (low, high) = self.plan.timeout_ms;
@@ -148,8 +193,11 @@ impl Client {
 
     fn put(&self, rng: &mut Rng, op: OpId, mode: PutMode) -> Request {
         // Occasionally write a value that spans several disk sectors of the log.
-        let size = if rng.one_in(8) { rng.below(3_000) as usize } else { 8 };
-        Request::Put { key: self.key(rng), value: history::value_of(op, size), flags: op as u64, mode }
+        let mut size = if rng.one_in(8) { rng.below(3_000) } else { 8 };
+        if self.is_in_crowd && rng.one_in(6) {
+            size = rng.between(LARGE_BYTES - 300, LARGE_BYTES + 300);
+        }
+        Request::Put { key: self.key(rng), value: history::value_of(op, size as usize), flags: op as u64, mode }
     }
 
     fn watch(&self, rng: &mut Rng) -> Request {

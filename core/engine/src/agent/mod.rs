@@ -474,6 +474,7 @@ impl Agent {
 
         assert!(self.services.registrations.has_wall_clock(&self.cx.config.local), "the agent has two wall clocks");
         self.calls.assert_invariants();
+        self.copies.assert_invariants();
     }
 
     /// Returns the view of the store that was last published.

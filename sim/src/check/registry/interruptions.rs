@@ -12,16 +12,19 @@ use lictor_core::registrations::Registrations;
 use lictor_core::state_file::{FOLDER, UNFINISHED};
 
 use super::SERVICE_NAMES;
+use super::contents::Contents;
 use crate::check::health_checks::stored::restore;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 
-/// The checker of interrupted changes. It covers the services of the client that sends one request at a time.
+/// The checker of interrupted changes. It covers the services of the workload `registrar`.
 #[derive(Debug, Default)]
 pub(crate) struct Interruptions {
     hosts: BTreeMap<usize, Host>,
+    /// The open changes that were sent together. The agent may hold the other change when it acknowledges one.
+    overlapping: BTreeSet<CallId>,
 }
 
 type CheckIds = BTreeSet<String>;
@@ -55,6 +58,15 @@ impl Host {
         }
     }
 
+    /// Records the state after the first of two changes, which the agent may leave within one step.
+    fn record_after(&mut self, local: &Registrations, request: &agent::Request) {
+        let Some(effect) = Contents::new(local.services(), local.checks()).after(request) else { return };
+        for id in effect.contents.services.keys() {
+            let checks = effect.contents.checks.values().filter(|check| check.service_id == *id);
+            self.versions.entry(id.clone()).or_default().insert(checks.map(|check| check.id.clone()).collect());
+        }
+    }
+
     fn check(&self, host: usize, restored: &Registrations) -> CheckOutcome {
         for (id, checks) in services(restored) {
             // `registration/persists` judges whether the service itself may exist.
@@ -79,14 +91,28 @@ impl Checker for Interruptions {
         world.agent(host).map_or(Ok(()), |agent| known.check(host, agent.local()))
     }
 
-    fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
-        if let (Request::Agent(_), Some(agent)) = (&open.call.request, world.agent(open.host)) {
-            self.hosts.entry(open.host).or_default().record(agent.local());
+    fn handle_call(&mut self, world: &mut World, id: CallId, open: &OpenCall) -> CheckOutcome {
+        let (Request::Agent(request), Some(agent)) = (&open.call.request, world.agent(open.host)) else {
+            return Ok(());
+        };
+        let known = self.hosts.entry(open.host).or_default();
+        known.record(agent.local());
+
+        let is_companion = |call: &OpenCall| (call.host, call.invoked) == (open.host, open.invoked);
+        for (other_id, call) in world.open_calls().filter(|(other, call)| *other != id && is_companion(call)) {
+            if let Request::Agent(other) = &call.call.request {
+                known.record_after(agent.local(), request);
+                known.record_after(agent.local(), other);
+                self.overlapping.extend([id, other_id]);
+            }
         }
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, _: CallId, open: &OpenCall, answer: &Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, open: &OpenCall, answer: &Answer) -> CheckOutcome {
+        if self.overlapping.remove(&id) {
+            return Ok(());
+        }
         let (Request::Agent(request), Answer::Reply(Ok(_))) = (&open.call.request, answer) else { return Ok(()) };
         let (agent::Request::RegisterService(service) | agent::Request::ReplaceService(service)) = request else {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Compares an agent's own services and checks with the requests of the agent's client, which sends one at a time.
+//! Compares an agent's own services and checks with the requests of the agent's client, which sends one at a time,
+//! or a [pair](pairs) of changes.
 //!
 //! - A request changes exactly what the model states, and a refused request changes nothing.
 //! - A request fails for a missing service or check if and only if that object is missing.
@@ -10,6 +11,7 @@
 
 mod contents;
 pub(crate) mod interruptions;
+mod pairs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +43,7 @@ pub(crate) const SHORT_TTL: &str = "short";
 pub(crate) struct Registry {
     /// The agent's contents when the open request was sent.
     before: Option<Contents>,
+    pair: Option<pairs::Pair>,
     services: Versions<Service>,
     checks: Versions<Check>,
     /// The statuses and outputs that each check may have had since its last acknowledged removal.
@@ -71,6 +74,12 @@ fn definition(check: &Check) -> Check {
     Check { status: String::new(), output: String::new(), service_name: String::new(), ..check.clone() }
 }
 
+/// Returns whether a reply reports a missing object exactly if the request has no `effect` for that reason.
+const fn fits(reply: &Reply, effect: Option<&Effect>) -> bool {
+    let is_not_found = matches!(reply, Err(Error::NoTtl(_) | Error::NoSuchService(_) | Error::ServiceNotRegistered(_)));
+    if effect.is_some() { !is_not_found } else { reply.is_err() }
+}
+
 /// Describes the first difference between two contents. Ignores the status of a check that may have changed by
 /// itself since `before`.
 fn difference(actual: &Contents, expected: &Contents, before: &Contents) -> Option<String> {
@@ -97,17 +106,28 @@ fn difference(actual: &Contents, expected: &Contents, before: &Contents) -> Opti
 impl Registry {
     /// Records that the client sends a request. Earlier requests must no longer be able to take effect.
     pub(crate) fn send(&mut self, local: &Registrations, request: &Request) {
-        let before = Contents { restored: self.restored.clone(), ..Contents::new(local.services(), local.checks()) };
-        for check in before.checks.values().filter(|check| before.restored.contains(&check.id)) {
+        let before = self.observe(local);
+        self.expect(&before, request);
+        self.before = Some(before);
+    }
+
+    /// Returns an agent's contents, and records the statuses that its checks have inherited.
+    fn observe(&mut self, local: &Registrations) -> Contents {
+        let contents = Contents { restored: self.restored.clone(), ..Contents::new(local.services(), local.checks()) };
+        for check in contents.checks.values().filter(|check| contents.restored.contains(&check.id)) {
             self.note_status(check);
         }
-        if let Some(effect) = before.after(request) {
-            self.write(&effect, false);
-        }
+        contents
+    }
+
+    /// Records that a request may take effect on the contents `before`. Returns the contents after it.
+    fn expect(&mut self, before: &Contents, request: &Request) -> Option<Contents> {
         if let Request::UpdateCheck { id, status, output } = request {
             self.reports.entry(id.clone()).or_default().insert((status.clone(), output.clone()));
         }
-        self.before = Some(before);
+        let effect = before.after(request)?;
+        self.write(&effect, false);
+        Some(effect.contents)
     }
 
     fn note_status(&mut self, check: &Check) {
@@ -141,10 +161,8 @@ impl Registry {
     ) -> CheckOutcome {
         let Some(before) = self.before.take() else { return Ok(()) };
         let effect = before.after(request);
-        let is_not_found =
-            matches!(reply, Err(Error::NoTtl(_) | Error::NoSuchService(_) | Error::ServiceNotRegistered(_)));
         require!(
-            if effect.is_some() { !is_not_found } else { reply.is_err() },
+            fits(reply, effect.as_ref()),
             "registration/finds-objects",
             [],
             "replied {reply:?} to {request:?}, but had {before:?}"

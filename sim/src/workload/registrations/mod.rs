@@ -18,7 +18,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
-use super::client::{Clients, Step, Traffic, Turn};
+use super::client::{Clients, Step, TIMEOUT, Traffic, Turn};
 use super::{HostChange, Kind, Workload, access, json, read};
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
@@ -28,8 +28,9 @@ pub(super) use crate::check::registry::SERVICE_NAMES;
 use crate::check::registry::interruptions::Interruptions;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
-use crate::kernel::rng::RngExt as _;
+use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::plan::Plan;
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 use requests::Draw;
@@ -50,12 +51,30 @@ pub(super) const KIND: Kind = Kind {
     key: "registrar",
     draw: |rng, _| json(&RegistrationClientsPlan::draw(rng)),
     build: |plan, settings| {
-        let (low, high) = read::<RegistrationClientsPlan>(settings)?.pause_ms;
+        let Settings { plan: RegistrationClientsPlan { pause_ms: (low, high) }, overlap_percent } = read(settings)?;
         // Each agent has one client, so the order of its changes is known.
         let hosts = plan.hosts.len();
-        Ok(Clients::boxed(RegistrationClients::new(hosts), hosts, (low, high * hosts as u64)))
+        Ok(Clients::boxed(RegistrationClients::new(hosts, overlap_percent), hosts, (low, high * hosts as u64)))
     },
 };
+
+/// The workload's complete settings.
+#[derive(Debug, Deserialize)]
+struct Settings {
+    #[serde(flatten)]
+    plan: RegistrationClientsPlan,
+    /// The percentage of its turns in which a client sends two changes at once.
+    #[serde(default)]
+    overlap_percent: u64,
+}
+
+/// Lets the clients overlap their changes in two of three generated plans that have this workload.
+pub(crate) fn add_overlaps(plan: &mut Plan) {
+    let percent = *stream(plan.seed, Stream::Workload(KIND.key, 1)).pick(&[0, 20, 50]);
+    if let Some(settings) = plan.workloads.get_mut(KIND.key) {
+        settings["overlap_percent"] = json(&percent);
+    }
+}
 
 /// The settings of the clients that register services, update checks, set maintenance mode and fire events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,6 +109,7 @@ counts! {
 /// The registration workload.
 #[derive(Debug)]
 pub struct RegistrationClients {
+    overlap_percent: u64,
     /// The last call that listed each agent's events.
     listings: Vec<Option<CallId>>,
     /// The model of each agent's services and checks.
@@ -121,8 +141,9 @@ struct Retagged {
 }
 
 impl RegistrationClients {
-    fn new(hosts: usize) -> Self {
+    fn new(hosts: usize, overlap_percent: u64) -> Self {
         Self {
+            overlap_percent,
             listings: vec![None; hosts],
             registries: (0..hosts).map(|_| Registry::default()).collect(),
             is_unanswered: vec![false; hosts],
@@ -139,6 +160,9 @@ impl RegistrationClients {
 
 impl Traffic for RegistrationClients {
     fn next(&mut self, world: &mut World, Turn { rng, client: host, .. }: Turn<'_>) -> Option<Step> {
+        if self.registries[host].has_open_pair() {
+            return None;
+        }
         self.calls.asked += 1;
         if rng.one_in(6) {
             let event = events::event(rng, world, host);
@@ -151,17 +175,25 @@ impl Traffic for RegistrationClients {
             return Some(Step::new(agent::Request::Services).at(host));
         }
         let local = world.agent(host)?.local();
-        let has_narrow_tokens = world.plan.has_access_control();
-        let request = Draw { rng, local, may_rename: !has_narrow_tokens }.request();
-        self.registries[host].send(local, &request);
-        let ask = match &request {
-            agent::Request::RegisterService(service) | agent::Request::ReplaceService(service) if has_narrow_tokens => {
-                let token = access::service_token(&service.name);
-                Ask::new(request).with_token(Some(token))
+        let overlaps = self.overlap_percent > 0 && rng.percent(self.overlap_percent);
+        let mut draw = Draw { rng, local, may_rename: !world.plan.has_access_control() };
+        if overlaps {
+            let requests = draw.two_changes();
+            self.registries[host].send_pair(local, requests.clone());
+            self.calls.asked += 1;
+            for (position, request) in requests.into_iter().enumerate() {
+                // No client has these numbers, so the answers arrive at `handle_answer`.
+                let ask = ask_for(world, request).by(world.host_count() + position).within(TIMEOUT);
+                if world.ask(host, ask).is_none() {
+                    self.registries[host].abandon_change();
+                }
             }
-            _ => Ask::new(request),
-        };
-        Some(Step::from(ask).at(host))
+            return None;
+        }
+
+        let request = draw.request();
+        self.registries[host].send(local, &request);
+        Some(Step::from(ask_for(world, request)).at(host))
     }
 
     fn answered(
@@ -207,6 +239,18 @@ impl Traffic for RegistrationClients {
     }
 }
 
+/// Returns the call for a request. With access control, a service registers with its own token.
+fn ask_for(world: &World, request: agent::Request) -> Ask {
+    use agent::Request::{RegisterService, ReplaceService};
+    match &request {
+        RegisterService(service) | ReplaceService(service) if world.plan.has_access_control() => {
+            let token = access::service_token(&service.name);
+            Ask::new(request).with_token(Some(token))
+        }
+        _ => Ask::new(request),
+    }
+}
+
 /// Adds the agent to a violation of its registry's rules.
 fn blame(host: usize, why: &str) -> String {
     violation!("", [Host(host)], "{} {why}", name(host))
@@ -238,6 +282,7 @@ impl Workload for RegistrationClients {
             (Request::Event(event::Request::List { .. }), _) => {
                 world.set_timer(Duration::from_secs(1), call.host as u64);
             }
+            (Request::Agent(_), answer) => return self.handle_pair_answer(world, &call, answer),
             (Request::Txn(_), answer) => {
                 let is_done = matches!(answer, Answer::Reply(Ok(Response::Txn(outcome))) if outcome.faults.is_empty());
                 self.retagged =
@@ -287,6 +332,23 @@ impl Workload for RegistrationClients {
 }
 
 impl RegistrationClients {
+    /// Handles the answer to one of two overlapping changes.
+    fn handle_pair_answer(&mut self, world: &World, call: &OpenCall, answer: Answer) -> CheckOutcome {
+        let host = call.host;
+        let position = call.client - world.host_count();
+        *(if matches!(answer, Answer::Reply(Ok(_))) { &mut self.calls.done } else { &mut self.calls.refused }) += 1;
+        let Answer::Reply(reply) = answer else {
+            self.is_unanswered[host] = true;
+            self.registries[host].abandon_change();
+            return Ok(());
+        };
+
+        let agent = world.agent(host).filter(|_| world.hosts[host].generation == call.generation);
+        self.registries[host]
+            .check_pair_reply(agent.map(Agent::local), position, reply)
+            .map_err(|why| blame(host, &why))
+    }
+
     /// Checks `EnableTagOverride` after the last fault. Changes a service's tags directly in the catalog. The new tags
     /// must persist, and the service's agent must adopt them.
     fn changed_tags_persist(&mut self, world: &mut World) -> CheckOutcome {

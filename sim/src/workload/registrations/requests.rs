@@ -19,6 +19,10 @@ const SERVICES: [(&str, &str); 4] = [
     (SERVICE_NAMES[1], SERVICE_NAMES[1]),
 ];
 
+/// The total weight of the changes, which come first, and that of all requests.
+const CHANGES: u64 = 22;
+const ALL_KINDS: u64 = 26;
+
 /// The generator of one request.
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
@@ -29,9 +33,20 @@ pub(super) struct Draw<'a> {
 
 impl Draw<'_> {
     pub(super) fn request(&mut self) -> Request {
-        let (id, name) = *self.rng.pick(&SERVICES);
+        let service = *self.rng.pick(&SERVICES);
+        self.request_about(service, ALL_KINDS)
+    }
+
+    /// Generates two changes, which mostly concern the same service.
+    pub(super) fn two_changes(&mut self) -> [Request; 2] {
+        let first = *self.rng.pick(&SERVICES);
+        let second = if self.rng.one_in(4) { *self.rng.pick(&SERVICES) } else { first };
+        [first, second].map(|service| self.request_about(service, CHANGES))
+    }
+
+    fn request_about(&mut self, (id, name): (&str, &str), kinds: u64) -> Request {
         let reason = rarely(self.rng, 2, &["work", "repairs"]);
-        match self.rng.below(26) {
+        match self.rng.below(kinds) {
             0..5 => Request::RegisterService(self.service(id, name)),
             5..7 => Request::ReplaceService(self.service(id, name)),
             7..9 => Request::DeregisterService { id: id.to_owned() },

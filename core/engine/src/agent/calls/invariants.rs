@@ -85,6 +85,7 @@ impl Calls {
     fn assert_nothing_outlives_its_call(&self) {
         let calls = || self.open.values().map(Box::<OpenCall>::as_ref);
         self.memory.assert_holds(calls().filter_map(|open| open.charge));
+        self.uploads.assert_invariants();
 
         let writes = calls().filter_map(|open| open.write.as_ref());
         self.write_ids.assert_holds(writes.filter(|write| write.is_own()).map(|write| write.id));

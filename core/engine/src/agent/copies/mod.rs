@@ -429,6 +429,15 @@ impl Copies {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.expiry.next()
     }
+
+    /// Panics unless each copy that has shrunk or ended has returned its memory and its slot.
+    pub(super) fn assert_invariants(&self) {
+        for (pool, usage) in [(Pool::Listings, &self.listings), (Pool::Keys, &self.keys)] {
+            let slots = || self.slots.values().filter(|slot| slot.identity.pool() == pool);
+            let expected = (slots().count(), slots().map(Slot::bytes).sum());
+            assert_eq!((usage.slots, usage.bytes), expected, "the usage of {pool:?} differs from its copies");
+        }
+    }
 }
 
 /// Returns whether the servers reject the token, or are too old for copies.

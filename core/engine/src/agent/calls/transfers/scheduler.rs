@@ -227,6 +227,35 @@ impl Scheduler {
         }
     }
 
+    /// Panics unless the accounts hold exactly the memory of these claims.
+    pub(super) fn assert_holds(&self, claims: &[Claim], parked: &[Claim]) {
+        let is_waiting = |claim: &&Claim| self.lanes[&claim.receiver()].waiting.contains_key(&claim.number);
+        let (waiting, running): (Vec<&Claim>, Vec<&Claim>) = claims.iter().partition(is_waiting);
+        let is_overdraft = |claim: &Claim| Some(claim.number) == self.overdraft;
+        let charged = running.iter().filter(|claim| !is_overdraft(claim));
+
+        let expected = [
+            waiting.iter().map(|claim| claim.waiting_bytes).sum::<usize>(),
+            charged.map(|claim| claim.running_bytes).sum(),
+            parked.iter().map(|claim| claim.running_bytes).sum(),
+        ];
+        let counted = [self.waiting_bytes, self.running_bytes, self.parked_bytes];
+        assert_eq!(counted, expected, "the budget for replies differs from the waiting, running and parked replies");
+        let has_overdraft = running.iter().any(|claim| is_overdraft(claim));
+        assert_eq!(self.overdraft.is_some(), has_overdraft, "the overdraft has outlived its reply");
+
+        for (receiver, lane) in &self.lanes {
+            let own = || running.iter().filter(|claim| claim.receiver() == *receiver);
+            let expected = [
+                lane.waiting.values().map(|claim| claim.waiting_bytes).sum::<usize>(),
+                own().map(|claim| claim.running_bytes).sum(),
+                own().map(|claim| claim.unasked_bytes).sum(),
+            ];
+            let counted = [lane.waiting_bytes, lane.running_bytes, lane.unasked_bytes];
+            assert_eq!(counted, expected, "a receiver's share differs from its replies");
+        }
+    }
+
     /// Returns the end of the burst, if replies wait for it.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.burst.until.filter(|_| self.burst.bytes >= BURST_BYTES && !self.turns.is_empty())

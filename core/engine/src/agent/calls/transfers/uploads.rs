@@ -299,6 +299,17 @@ impl Uploads {
         }
     }
 
+    /// Panics unless each reply that has ended has returned its share.
+    pub(crate) fn assert_invariants(&self) {
+        for (class, scheduler) in self.schedulers.iter().enumerate() {
+            let claims = |is_parked: bool| -> Vec<Claim> {
+                let uploads = self.by_caller.values().filter(|upload| class_of(upload.about.size) == class);
+                uploads.filter(|upload| upload.is_parked == is_parked).filter_map(|upload| upload.claim).collect()
+            };
+            scheduler.assert_holds(&claims(false), &claims(true));
+        }
+    }
+
     /// Returns the time at which a share may be released next, or `None` if there are no replies.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let bursts = self.schedulers.iter().map(Scheduler::poll_timeout);
