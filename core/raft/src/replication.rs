@@ -85,6 +85,7 @@ impl Raft {
         }
         self.note_leader_commit(commit);
 
+        let (prev, entries) = self.skip_committed(prev, entries);
         if prev.index < self.log.commit() {
             // The message is stale. Committed entries are identical on all servers, so it is safe to acknowledge them.
             lictor_base::reached!("a follower receives entries that it has committed");
@@ -113,6 +114,19 @@ impl Raft {
         // Entries after `matched` may be left over from another leader, so `commit` does not cover them.
         self.advance_commit(commit.min(matched));
         self.send_when_durable(leader, MessageKind::Appended { matched });
+    }
+
+    /// Removes the committed entries from an append that also has new ones. A heartbeat can overtake such an append, and
+    /// the leader would repeat the new entries only after a timeout.
+    fn skip_committed(&self, prev: Position, mut entries: Vec<Entry>) -> (Position, Vec<Entry>) {
+        let commit = self.log.commit();
+        let is_overtaken = prev.index < commit && entries.last().is_some_and(|last| last.index > self.log.last().index);
+        let Some(committed) = is_overtaken.then(|| entries.iter().position(|entry| entry.index == commit)).flatten()
+        else {
+            return (prev, entries);
+        };
+        let new = entries.split_off(committed + 1);
+        (entries[committed].position(), new)
     }
 
     /// Resets a follower's progress because a different machine now uses the follower's ID. The new machine may run on

@@ -328,3 +328,20 @@ fn capped_heartbeats_do_not_reduce_staleness() {
         assert_eq!(raft.current_at(), Some(idle));
     }
 }
+
+/// Checks that a follower keeps the new entries of an append whose first entries it has committed meanwhile.
+#[test]
+fn overtaken_append_delivers_its_new_entries() {
+    let mut raft = server(&[1, 2, 3]);
+    let mut append = |prev: Position, last: u64, commit: u64| {
+        let entries = (prev.index.0 + 1..=last).map(|index| entry(index, 6, Payload::Noop)).collect();
+        let append = MessageKind::Append { prev, entries, commit: Index(commit) };
+        raft.handle_message(Instant::ZERO, peer(2), message(6, append));
+        settle(&mut raft).pop().map(|(_, reply)| reply.kind)
+    };
+    let matched = |index| Some(MessageKind::Appended { matched: Index(index) });
+
+    assert_eq!(append(position(2, 3), 4, 4), matched(4));
+    assert_eq!(append(position(2, 3), 6, 2), matched(6));
+    assert_eq!(append(position(2, 3), 5, 2), matched(4), "an append without new entries is only acknowledged");
+}
