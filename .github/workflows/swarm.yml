@@ -49,21 +49,16 @@ jobs:
         timeout-minutes: 120
         env:
           SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
+          LICTOR_REVISION: ${{ github.sha }}
         # All shards and attempts of a run share one range of seeds.
         run: |
           mkdir -p target
-          .ci/soak 60 "$((GITHUB_RUN_NUMBER * 10000000))" --shard "$SHARD" 2>&1 | tee target/swarm.log
-      - name: Save the plan of each failing seed
-        if: failure()
-        run: |
-          awk '/^lictor-madsim$/ { exit } /^scenario [^ ]+$/ { scenario = $2 } /^seed [0-9]+ failed, / { print scenario, $2 }' target/swarm.log |
-            while read -r scenario seed; do
-              target/debug/lictor-sim plan --scenario "$scenario" --seed "$seed" >"target/failure-$scenario-$seed.json"
-            done
+          .ci/soak 60 "$((GITHUB_RUN_NUMBER * 10000000))" --shard "$SHARD" --save-failures target/failures 2>&1 |
+            tee target/swarm.log
       - uses: actions/upload-artifact@v6
         if: failure()
         with:
           name: failures-shard-${{ matrix.shard }}-attempt-${{ github.run_attempt }}
           path: |
-            target/failure*
+            target/*failure*
             target/swarm.log

@@ -199,3 +199,28 @@ fn clock_within_the_drift_limit_passes_and_is_not_shrunk() {
     assert!(status == 1 && printed.contains("there is nothing to shrink"), "{printed}");
     assert!(!folder.path().join("sound.min.json").exists());
 }
+
+#[test]
+fn shards_save_each_failing_seed_exactly_once() {
+    let folder = tempfile::tempdir().expect("there is room");
+    let plan = json!({ "servers": 1, "clients": slow_writers(1), "duration": "3s", "recovery": "0s", "max_outage": "1s",
+        "faults": [{ "at": "1s", "crash": "n1", "for": "2s" }] });
+    fs::write(folder.path().join("down.json"), plan.to_string()).unwrap();
+
+    let mut saved = Vec::new();
+    for shard in 1..=3 {
+        let options = format!("--seeds 10..18 --shard {shard}/3 --no-shrink --save-failures shard-{shard}");
+        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --plan down.json {options}"));
+        assert!(
+            status == 1 && printed.contains(concat!("build:   lictor-sim ", env!("CARGO_PKG_VERSION"))),
+            "{printed}"
+        );
+        let files = fs::read_dir(folder.path().join(format!("shard-{shard}"))).unwrap();
+        saved.extend(files.map(|file| file.unwrap().file_name().into_string().unwrap()));
+    }
+    saved.sort();
+    assert_eq!(saved, (10..18).map(|seed| format!("down-{seed}.json")).collect::<Vec<_>>());
+
+    let (status, printed) = lictor_sim(folder.path(), "run --plan shard-2/down-11.json --to 1m");
+    assert!(status == 1 && printed.contains("seed 11,"), "{printed}");
+}

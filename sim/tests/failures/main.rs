@@ -6,6 +6,7 @@ mod commands;
 mod endings;
 mod inputs;
 mod outcome;
+mod overlaps;
 mod page;
 mod plans;
 mod seeds;

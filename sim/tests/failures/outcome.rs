@@ -100,15 +100,34 @@ fn expected_refusals_are_not_failures() {
 }
 
 #[test]
-fn lock_is_lost_only_if_its_session_ends_unasked() {
-    let lost = |mishaps: u64| {
+fn every_failed_request_has_a_cause_and_a_line_in_the_log() {
+    let plan = with(plan_with(json!({ "crash": "n1" })), "servers", json!(1));
+    let report = Simulation::new(parse(&plan)).with_event_log(true).run();
+    let impact = report.stats.impact();
+
+    assert!(impact.failure_causes["the client's own agent was down"] > 0, "{impact:?}");
+    assert_eq!(impact.failure_causes.values().sum::<u64>(), impact.failed_requests);
+    for (cause, count) in &impact.failure_causes {
+        let lines = report.event_log.iter().filter(|line| line.contains(&format!(" failed   {cause}: ")));
+        assert_eq!(lines.count() as u64, *count, "{cause}");
+    }
+}
+
+#[test]
+fn lock_is_lost_by_a_fault_and_abandoned_by_a_workload() {
+    let ended = |seed: u64, mishaps: u64, faults: Value| {
         let client = json!({ "ttl_s": 10, "renews_percent": 30, "tie": "own", "mishaps_percent": mishaps,
             "step_ms": sweep([250, 500], [50, 100]), "lock_delay_ms": 0 });
-        let lockers = json!({ "locks": 3, "clients": [client, client, client] });
-        impact(&json!({ "servers": 1, "clients": 0, "duration": sweep("20s", "60s"), "lockers": lockers })).lost_locks
+        let lockers = json!({ "locks": 3, "clients": vec![client; 6] });
+        let impact =
+            impact(&json!({ "seed": seed, "clients": 0, "duration": "35s", "lockers": lockers, "faults": faults }));
+        (impact.lost_locks > 0, impact.abandoned_locks > 0)
     };
-    assert_eq!(lost(0), 0);
-    assert!(lost(sweep(30, 10)) > 0);
+    assert_eq!(ended(1, 0, json!([])), (false, false));
+    assert_eq!(ended(1, sweep(30, 10), json!([])), (false, true));
+
+    let failing_renewals = json!([{ "at": "4s", "intercept": "forward", "action": "drop", "for": "30s" }]);
+    assert!((1..10).any(|seed| ended(seed, 0, failing_renewals.clone()).0));
 }
 
 #[test]

@@ -46,6 +46,24 @@ fn faults_last_long_enough_for_subtle_bugs() {
 }
 
 #[test]
+fn latency_exposes_a_timeout_that_is_too_short() {
+    if !has_py_consul() {
+        return;
+    }
+    let script = "import os, sys, time, urllib.request
+while True:
+    urllib.request.urlopen('http://' + os.environ['CONSUL_HTTP_ADDR'] + '/v1/status/leader', timeout=int(sys.argv[1]))
+    time.sleep(0.3)";
+    let run = |delay: &str, timeout: &str| {
+        let fault = format!(r#"{{ "latency": "all", "by": "{delay}", "for": "2s" }}"#);
+        start_plan(&fault, &["--copies=1", "--", "python3", "-c", script, timeout])
+    };
+    let [impatient, patient] = [run("10s", "4"), run("1s", "60")];
+    impatient.finish().expect(1, "the responses to copy 1 are delayed by 10s");
+    patient.finish().expect(0, "Faults: latency 1");
+}
+
+#[test]
 fn workers_on_npm_consul() {
     if has_library("npm-consul", "node", ["-e", "require('consul')"]) {
         check_worker("node", "tests/programs/subjects/worker.js", "index-zero");

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use lictor_tests::{Answer, Http, until};
 use rustix::process::Signal;
@@ -67,4 +68,31 @@ fn actions_take_effect_and_are_saved_as_a_plan() {
     let plan = serve.finish().expect(0, "saved the faults").read("serve-plan.json");
     assert!(plan.contains(r#""crash": "n1""#) && plan.contains(r#""isolate": "n2""#), "{plan}");
     start(&plan, &["run", "--plan=plan.json"]).finish().expect(0, "passed");
+}
+
+#[test]
+fn latency_delays_the_responses_of_one_agent_until_it_is_healed() {
+    let mut serve = start("", &["serve", "--port=0", "--agents=0"]);
+    let mut lines = BufReader::new(serve.child().stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+    let agents: Vec<SocketAddr> =
+        lines.by_ref().take(3).map(|line| line.split_whitespace().nth(1).unwrap().parse().unwrap()).collect();
+    let control =
+        lines.find_map(|line| line.strip_prefix("Control page: http://")?.trim_end_matches('/').parse().ok()).unwrap();
+    let post = |path: &str| ask(control, &format!("POST {path}"), "").unwrap().status;
+    let time_at = |host: usize| {
+        let begin = Instant::now();
+        assert_eq!(ask(agents[host], "GET /v1/status/leader", "").unwrap().status, 200);
+        begin.elapsed()
+    };
+
+    assert_eq!(["/latency/n1/300", "/latency/n1/2m", "/latency/n9/1s"].map(post), [400, 400, 404]);
+    assert_eq!(["/latency/n1/300ms", "/latency/n2/1m"].map(post), [200; 2]);
+    assert!(time_at(0) >= Duration::from_millis(290));
+    assert!(time_at(2) < Duration::from_secs(50));
+    assert_eq!(post("/heal/n2"), 200);
+    assert!(time_at(1) < Duration::from_secs(50));
+
+    serve.signal(Signal::INT);
+    let plan = serve.finish().expect(0, "saved the faults").read("serve-plan.json");
+    assert!(plan.contains(r#""latency": "n1", "by": "300ms""#), "{plan}");
 }

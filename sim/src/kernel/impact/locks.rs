@@ -65,7 +65,10 @@ impl World {
 
         let is_on_purpose = match &step.command {
             Some(Command::DestroySession { expired: false, .. }) => return None,
-            Some(Command::DestroySession { expired: true, .. }) => self.meter.abandoned.contains(&holder),
+            // The holder of a lock from a snapshot may never have existed in this cluster.
+            Some(Command::DestroySession { expired: true, .. }) => {
+                self.meter.abandoned.contains(&holder) || model.restores().contains(&before.index)
+            }
             // Only clients send these.
             Some(Command::Txn(_) | Command::Restore { .. }) => true,
             // Only clients write a node that has no agent.
