@@ -46,7 +46,7 @@ pub(crate) fn losses(stats: &Stats, column: usize) -> String {
     let mut text =
         format!("{failed} of {} failed, {} lost", count(impact.requests, "request"), count(impact.lost_locks, "lock"));
     if impact.abandoned_locks > 0 {
-        text += &format!(" ({} abandoned on purpose)", HumanCount(impact.abandoned_locks));
+        text += &format!(", {} abandoned on purpose", HumanCount(impact.abandoned_locks));
     }
 
     let mut causes: Vec<_> = impact.failure_causes.iter().collect();

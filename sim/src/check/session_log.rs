@@ -105,7 +105,11 @@ fn describe(model: &Model, index: Index, event: &SessionEvent) -> Option<String>
                 End::Expired => "expires",
                 End::Invalidated => "is invalidated",
             };
-            let delays = model.delays_at(index).filter(|(_, delay)| delay.since == index);
+            let was_held = |key: &[u8]| {
+                let earlier = model.versions(key).iter().rfind(|version| version.index < index);
+                earlier.and_then(|version| version.row.as_ref()?.holder) == Some(*id)
+            };
+            let delays = model.delays_at(index).filter(|(key, delay)| delay.since == index && was_held(key));
             let delays = delays
                 .map(|(key, delay)| format!("; a lock delay of {:?} begins for key {:?}", delay.length, text(key)));
             format!("session {id} {how}{}", delays.collect::<String>())

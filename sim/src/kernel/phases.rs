@@ -166,6 +166,7 @@ impl World {
 
     pub(super) fn on_probe(&mut self, host: usize) -> CheckOutcome {
         if let Phase::Liveness { .. } = self.phase {
+            log_event!(self, Kind::Action, "the recovery phase ends, and the clients stop");
             let left = (0..self.hosts.len()).filter(|host| self.is_wanted(*host)).count();
             self.phase = Phase::Probing { since: self.now, left };
             match self.sole_workload {

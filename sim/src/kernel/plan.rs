@@ -300,6 +300,13 @@ pub struct Mix {
     pub consistent_percent: u64,
 }
 
+impl Mix {
+    /// Returns whether a client with this mix ever writes.
+    pub(crate) fn writes(&self) -> bool {
+        [self.put, self.cas, self.delete, self.delete_tree] != [0; 4]
+    }
+}
+
 /// The keys that clients operate on. A plan uses the first few. The set is small so that clients conflict, and some
 /// keys share a prefix.
 pub const KEYS: [&str; 6] = ["a/1", "b", "a/2", "a", "c/1/x", "c/1"];

@@ -170,6 +170,10 @@ fn take_kind<'a>(entry: &Node<'_>, fields: &mut Vec<(&'a str, Node<'a>)>) -> Res
             "`{}` and `{}` are two faults: give each its own entry",
             fields[first].0, fields[second].0
         ))),
+        // `serve` saves such a fault.
+        [] if entry.get("latency").is_some() && entry.get("by").is_some() => Err(entry.error(
+            "`latency` delays HTTP responses, which only `lictor-sim test --plan` does: to delay messages, use `slow_link`",
+        )),
         [] => {
             let mut keys = fields.iter().map(|(key, _)| *key).filter(|key| !COMMON.contains(key));
             let hint = keys.find_map(|key| Some(format!("unknown fault `{}`: {}", short(key), nearest(key, &kinds)?)));

@@ -310,6 +310,7 @@ fn fault_errors_name_the_path_and_the_remedy() {
     for (fault, expected) in [
         (r#""crash""#, "faults[0]: expected a fault"),
         (r#"{"at": "2s"}"#, "faults[0]: the entry names no fault"),
+        (r#"{"latency": "n1", "by": "1s"}"#, "which only `lictor-sim test --plan` does"),
         (r#"{"crahs": "n1"}"#, "faults[0]: unknown fault `crahs`: did you mean `crash`?"),
         (r#"{"disk_full": "n1"}"#, "did you mean `full_disk`?"),
         (r#"{"crash": "n1", "for": 200}"#, r#"did you mean "200ms" or "200s"?"#),

@@ -26,6 +26,9 @@ const LARGE_BYTES: u64 = 16 << 10;
 /// The maximum number of open companions.
 const MAX_COMPANIONS: usize = 8;
 
+/// The longest wait of the last writer's watch.
+const SHORT_WAIT: Duration = Duration::from_millis(300);
+
 /// The workload that runs all key-value clients.
 #[derive(Debug)]
 pub struct KeyClients {
@@ -39,6 +42,7 @@ impl KeyClients {
             plan: client.clone(),
             keys: plan.keys,
             is_in_crowd: crowd::includes_key_clients(plan),
+            is_waiting: false,
             modified: BTreeMap::new(),
             watched: BTreeMap::new(),
         };
@@ -48,6 +52,13 @@ impl KeyClients {
             switches_percent: client.switches_host_percent,
         });
         Clients::with_habits(Self { all: plan.clients.iter().map(client).collect(), companions: Vec::new() }, habits)
+    }
+
+    /// Returns whether `client` writes, and all other clients that write are waiting.
+    fn is_last_writer(&self, client: usize) -> bool {
+        let writes = |client: &Client| client.plan.mix.writes();
+        let mut others = self.all.iter().enumerate().filter(|(number, _)| *number != client);
+        writes(&self.all[client]) && others.all(|(_, other)| other.is_waiting || !writes(other))
     }
 
     /// Sends a few watches, most of which are equal.
@@ -88,8 +99,17 @@ impl Traffic for KeyClients {
         if self.all[turn.client].is_in_crowd && turn.rng.one_in(4) {
             self.send_companions(world, &mut turn);
         }
-        let client = &self.all[turn.client];
-        let request = client.next_request(turn.rng, world.record.next_op());
+        let mut request = self.all[turn.client].next_request(turn.rng, world.record.next_op());
+        // If all writers waited, none would wake the others or notice an outage.
+        if world.has_exact_faults
+            && self.is_last_writer(turn.client)
+            && let Request::Get { read, .. } | Request::List { read, .. } = &mut request
+        {
+            read.wait = read.wait.map(|wait| wait.min(SHORT_WAIT));
+        }
+
+        let client = &mut self.all[turn.client];
+        client.is_waiting = history::blocks(&request).is_some_and(|wait| wait > SHORT_WAIT);
         Some(client.operation(turn.rng, request).into())
     }
 
@@ -113,6 +133,8 @@ struct Client {
     plan: ClientPlan,
     keys: usize,
     is_in_crowd: bool,
+    /// Whether the client's last operation is a watch with more than a [`SHORT_WAIT`].
+    is_waiting: bool,
     /// The last modify index that the client saw for each key.
     modified: BTreeMap<Bytes, Index>,
     /// The last index that the client received for each key or prefix. The `bool` is `true` for a key and `false` for a

@@ -99,6 +99,9 @@ impl ServiceWatchers {
                 "the different services {first:?} and {service:?} have the same content hash"
             );
         }
+        if world.has_queued_reads(host) {
+            return Ok(());
+        }
         let has_tokens = !world.plan.is_secondary() && world.leader() == Some(host);
         for (watch, open) in world.open_calls().filter(|(_, open)| open.host == host && open.invoked < call.invoked) {
             let AnyRequest::Agent(Request::Service { id, known, .. }) = &open.call.request else { continue };

@@ -82,6 +82,16 @@ fn outage_lasts_as_long_as_writes_cannot_succeed() {
 }
 
 #[test]
+fn outage_is_noticed_although_all_clients_also_watch() {
+    let clients = vec![json!({ "mix": { "watch": 200 } }); 2];
+    let plan = with(with(split(), "clients", json!(clients)), "max_outage", json!("3s"));
+    for seed in 0..sweep(4, 20) {
+        let failure = Simulation::new(parse(&with(plan.clone(), "seed", json!(seed)))).run().failure;
+        assert_eq!(failure.map(|failure| failure.violation().rule).as_deref(), Some("plan/max-outage"), "seed {seed}");
+    }
+}
+
+#[test]
 fn failover_meets_its_bound() {
     impact(&with(plan_with(json!({ "isolate": "leader" })), "max_outage", json!("3s")));
 }

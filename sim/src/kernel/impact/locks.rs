@@ -28,7 +28,7 @@ impl World {
         let is_renewed = matches!(answer, Answer::Reply(Ok(Response::Renewed(_))));
         let (id, is_wanted) = match request {
             Request::Session(session::Request::Renew { id }) if is_renewed || has_failed => (id, true),
-            Request::Session(session::Request::Destroy { id }) => (id, false),
+            Request::Session(session::Request::Destroy { id }) if !has_failed => (id, false),
             _ => return,
         };
         let Some(id) = SessionId::parse(id) else { return };

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
-use super::plan::{MAX_OUTAGE, Mix, OUTAGE_RULE, Plan};
+use super::plan::{MAX_OUTAGE, OUTAGE_RULE, Plan};
 use super::remote::datacenter_name;
 use super::{Answer, CheckOutcome, OpenCall, World, log_event};
 use crate::event_log::text::{seconds, span};
@@ -76,8 +76,7 @@ struct Pending {
 impl Meter {
     pub(super) fn new(plan: &Plan) -> Self {
         // The key clients are the first workload in every plan.
-        let writes = |mix: &Mix| [mix.put, mix.cas, mix.delete, mix.delete_tree] != [0; 4];
-        let clients = plan.clients.iter().enumerate().map(|(number, client)| ((0, number), writes(&client.mix)));
+        let clients = plan.clients.iter().enumerate().map(|(number, client)| ((0, number), client.mix.writes()));
         Self { bound: plan.max_outage().unwrap_or_default(), clients: clients.collect(), ..Self::default() }
     }
 }

@@ -66,7 +66,7 @@ counts! {
         /// Locks acquired.
         taken: "locks acquired",
         /// The number of times that a client acquired a lock, read the key back, and found that it still held the lock.
-        held: "still held",
+        held: "confirmed by a read",
         /// Uses of the protected resource by a lock holder.
         worked: "uses of the resource",
         /// Accesses to the protected resource that were rejected because their fencing token was outdated.
