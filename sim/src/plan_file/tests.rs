@@ -172,6 +172,7 @@ fn late_fault_is_a_warning_only_in_a_complete_plan() {
 fn complete_plan_accepts_host_names_and_durations() {
     let mut json = json!(plan(&json!({})));
     json["troubles"] = json!([{ "at_ms": "1s", "fault": { "crash": { "target": "n2", "down_ms": "2s" } } }]);
+    json["exact_faults"] = json!(true);
     assert_eq!(plan(&json), plan(&json!({ "faults": [{ "at": "1s", "crash": "n2", "for": "2s" }] })));
 }
 

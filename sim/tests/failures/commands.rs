@@ -133,7 +133,7 @@ fn invalid_arguments_are_reported() {
         ("swarm --seeds 0..9 --shard 0/2", "with I from 1 to N"),
         ("swarm --seeds 0..9 --shard 3/2", "with I from 1 to N"),
         ("swarm --seeds 0..2 --shard 3/3", "shard 3/3 of the seeds 0..2 is empty"),
-        ("swarm --for 10", "expected a duration with a unit"),
+        ("swarm --for soon", "expected a number of seconds or a time with a unit"),
         ("swarm --fresh --seeds 0..9", "cannot be used with"),
         ("swarm --fresh --shard 1/2", "cannot be used with"),
         ("swarm --plan none.json --scenario kv", "cannot be used with"),

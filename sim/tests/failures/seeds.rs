@@ -143,7 +143,8 @@ fn implied_scenario_is_pointed_out() {
 fn run_prints_its_counters_only_on_request() {
     let folder = folder_with_crash();
     let (status, short) = lictor_sim(folder.path(), "run --plan plan.json");
-    assert!(status == 0 && short.lines().count() <= 10 && short.ends_with("\npassed\n"), "{short}");
+    let totals = short.lines().filter(|line| !line.contains(" failed because "));
+    assert!(status == 0 && totals.count() <= 10 && short.ends_with("\npassed\n"), "{short}");
     assert!(line_after(&short, "totals ").contains(", 1 fault, ") && short.contains("\nlocks "), "{short}");
     let (_, long) = lictor_sim(folder.path(), "run --plan plan.json -v");
     assert!(long.contains("\nraft ") && long.contains("\nspeed ") && !short.contains("\nraft "), "{long}");

@@ -5,6 +5,7 @@
 //! agent. An outage therefore lasts while one of these holds:
 //!
 //! - No agent that has received writes reaches a leader with a quorum. This counts from a writing client's next request.
+//!   With exact faults, it also counts while such a client waits in a blocking query.
 //! - A write waits at an agent that does reach such a leader, or the writes at such agents keep failing.
 //! - The last write has failed, and the servers still lack room.
 //!
@@ -95,7 +96,8 @@ impl World {
 
         let is_writer = self.meter.clients.entry((workload, open.client)).or_default();
         *is_writer |= is_write;
-        let waits = *is_writer && is_for_here && !is_remote && !requests::may_block(&open.call.request);
+        let is_idle = requests::may_block(&open.call.request) && !self.has_exact_faults;
+        let waits = *is_writer && is_for_here && !is_remote && !is_idle;
         if is_write {
             self.meter.hosts.insert(open.host);
         }
