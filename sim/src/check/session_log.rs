@@ -127,7 +127,7 @@ impl Checker for SessionLog {
 
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         self.observe_leader(world, host);
-        self.owners.observe_neighbor(world);
+        self.owners.observe_rivals(world);
         self.follow(world)
     }
 

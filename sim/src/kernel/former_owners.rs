@@ -59,6 +59,12 @@ impl World {
         Ok(())
     }
 
+    /// Returns the names that the returned former owners claim.
+    pub(crate) fn returned_names(&self) -> impl Iterator<Item = &str> {
+        let returned = self.former_owners.iter().filter(|owner| owner.presence == Presence::Connected);
+        returned.map(|owner| owner.agent.gossip().name().as_str())
+    }
+
     /// Switches off the former owners that have returned. The others stay away until the cluster has recovered.
     pub(crate) fn switch_off_returned_owners(&mut self) {
         self.former_owners.retain(|owner| owner.presence != Presence::Connected);

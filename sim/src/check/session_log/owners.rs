@@ -21,17 +21,25 @@ pub(super) struct Owners {
     newest: BTreeMap<String, PeerId>,
     /// The name and the ID of the agent, for each session that a client has created for its agent's node.
     sessions: BTreeMap<SessionId, (String, PeerId)>,
+    /// The names that a returned machine has claimed since their newest agent started. That machine's write waits at the
+    /// leader, and takes the name if the newest agent goes down.
+    claimed: BTreeSet<String>,
 }
 
 impl Owners {
     pub(super) fn handle_start(&mut self, config: &Config) {
         let name = config.name.to_lowercase();
         self.sessions.retain(|_, (node, agent)| *node != name || *agent == config.id);
-        self.newest.insert(name, config.id);
+        if self.newest.insert(name.clone(), config.id) != Some(config.id) {
+            self.claimed.remove(&name);
+        }
     }
 
-    /// Records the agents of a second cluster that have the name of a stopped agent.
-    pub(super) fn observe_neighbor(&mut self, world: &World) {
+    /// Records the replaced machines that have returned, and the agents of a second cluster that have the name of a stopped
+    /// agent.
+    pub(super) fn observe_rivals(&mut self, world: &World) {
+        self.claimed.extend(world.returned_names().map(str::to_lowercase));
+
         let Some(neighbor) = world.border.neighbor() else { return };
         for (host, _) in neighbor.agents() {
             let config = &neighbor.hosts[host].config;
@@ -63,8 +71,10 @@ impl Owners {
     /// Checks a session that an entry has destroyed before its TTL ended.
     pub(super) fn check_destroyed(&self, world: &World, id: SessionId) -> CheckOutcome {
         let Some((name, agent)) = self.sessions.get(&id) else { return Ok(()) };
+        let is_down = || world.agents().all(|(host, _)| world.hosts[host].config.id != *agent);
+        let is_taken = self.claimed.contains(name) && is_down();
         require!(
-            world.record.shared.lock::<Requested>().0.contains(&id) || has_kept_name(world, name, *agent),
+            world.record.shared.lock::<Requested>().0.contains(&id) || is_taken || has_kept_name(world, name, *agent),
             "session/stays-with-its-agent",
             [Subject::session(id)],
             "session {id} was destroyed, although no client asked for that and no other agent has taken its node's name"
