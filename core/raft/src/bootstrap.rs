@@ -31,7 +31,7 @@ impl Raft {
             return false;
         }
 
-        self.now = now;
+        self.advance_clock(now);
         self.append_bootstrap_entry(configuration);
         self.election_deadline = now;
         true
@@ -46,7 +46,7 @@ impl Raft {
             return false;
         }
 
-        self.now = now;
+        self.advance_clock(now);
         self.term = meta.position.term;
         self.election_deadline = now;
         self.install(meta)

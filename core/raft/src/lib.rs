@@ -418,7 +418,7 @@ impl Raft {
         mut message: Message,
         annotation: Option<Annotation>,
     ) {
-        self.now = now;
+        self.advance_clock(now);
         // A server never sends messages to itself, so a message with our own ID is bogus.
         if from == self.id || !self.accept_term(from, &message) {
             return;
@@ -466,7 +466,7 @@ impl Raft {
 
     /// Performs the timed actions that are due: sending heartbeats, resending lost messages, or starting an election.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.now = now;
+        self.advance_clock(now);
         match &self.role {
             Role::Leader(leader) => {
                 let heartbeat_due = leader.next_heartbeat <= now;
@@ -497,7 +497,7 @@ impl Raft {
 
     /// Handles a completed write. The write `seq` and all earlier writes must be durable.
     pub fn handle_persisted(&mut self, now: Instant, seq: WriteSeq) {
-        self.now = now;
+        self.advance_clock(now);
 
         let was_voting = self.is_vote_pending();
         self.stable.persisted(seq, &mut self.outbox);

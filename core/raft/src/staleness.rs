@@ -1,11 +1,13 @@
 //! How outdated a server's state may be.
 //!
 //! A server's *staleness* is the age of the newest message from a leader whose commit index the server has applied.
-//! Contact alone proves nothing: a follower whose disk is full keeps receiving heartbeats.
+//! Contact alone proves nothing: a follower whose disk is full keeps receiving heartbeats. Neither does the arrival of a
+//! message right after the process was suspended, because the message may have waited all that time.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use super::Raft;
+use super::{Options, Raft};
 use lictor_base::id::Index;
 use lictor_base::time::{Duration, Instant};
 
@@ -21,6 +23,8 @@ pub(super) struct Reports {
     pending: VecDeque<(Index, Instant)>,
     /// The time until which a stale server ignores the commit index of heartbeats without an annotation.
     distrusted_until: Instant,
+    /// The start of the last suspension, and the time until which messages may date from then.
+    suspension: Range<Instant>,
 }
 
 impl Reports {
@@ -92,9 +96,20 @@ impl Raft {
         commit < self.leader_commit.max(Index(1)) || is_stale && self.now < self.reports.distrusted_until
     }
 
+    /// Sets the time of an input. A running server gets an input at least once per election timer.
+    pub(super) fn advance_clock(&mut self, now: Instant) {
+        let Options { election_timeout, election_spread, heartbeat_interval, .. } = self.config;
+        if now.since(self.now) > election_timeout + election_spread + heartbeat_interval {
+            self.reports.suspension = self.now..now + heartbeat_interval;
+        }
+        self.now = now;
+    }
+
     /// Records a message from the leader. A heartbeat's own `commit` is capped, so the highest reported index counts.
     pub(super) fn note_leader_commit(&mut self, commit: Index) {
-        self.reports.note(self.now, commit.max(self.leader_commit), self.log.applied());
+        let suspension = &self.reports.suspension;
+        let at = if suspension.contains(&self.now) { suspension.start } else { self.now };
+        self.reports.note(at, commit.max(self.leader_commit), self.log.applied());
     }
 }
 

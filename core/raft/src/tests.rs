@@ -345,3 +345,22 @@ fn overtaken_append_delivers_its_new_entries() {
     assert_eq!(append(position(2, 3), 6, 2), matched(6));
     assert_eq!(append(position(2, 3), 5, 2), matched(4), "an append without new entries is only acknowledged");
 }
+
+/// Checks that the messages which have waited for a suspended server do not make its state look recent.
+#[test]
+fn backlog_after_a_suspension_does_not_reduce_staleness() {
+    let mut raft = server(&[1, 2, 3]);
+    let mut receive_at = |at: Instant| {
+        let append = MessageKind::Append { prev: position(2, 3), entries: Vec::new(), commit: Index(0) };
+        raft.handle_message(at, peer(2), message(6, append));
+        raft.current_at()
+    };
+    let Options { election_timeout, heartbeat_interval, .. } = Options::default();
+    let last = Instant::ZERO + election_timeout;
+    let resumed = last + election_timeout * 5;
+
+    assert_eq!(receive_at(last), Some(last), "a silent leader is no suspension");
+    assert_eq!(receive_at(resumed), Some(last));
+    assert_eq!(receive_at(resumed + MS), Some(last));
+    assert_eq!(receive_at(resumed + heartbeat_interval), Some(resumed + heartbeat_interval));
+}
