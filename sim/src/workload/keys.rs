@@ -1,8 +1,8 @@
 //! The key-value clients, which are part of every plan. Each client runs one operation at a time, and remembers the
 //! indexes that it last saw for use in `?cas=` and `?index=`.
 //!
-//! In a [crowd](super::crowd), some values are large, and *companions* overlap a client's operation with watches at the same
-//! agent. The agent may answer equal watches from one copy, and must keep the others apart.
+//! With the workload `crowd`, some values are large, and *companions* overlap a client's operation with watches at the
+//! same agent. The agent may answer equal watches from one copy, and must keep the others apart.
 
 use std::collections::BTreeMap;
 
