@@ -46,15 +46,13 @@ const fn with_default(pointer: &'static str, key: &'static str, default: &'stati
     WithDefault { pointer, key, default }
 }
 
-const IGNORED_WITH_DEFAULT: [WithDefault; 8] = [
+const IGNORED_WITH_DEFAULT: [WithDefault; 6] = [
     with_default("/CheckOutputMaxSize", "check_output_max_size", "4096"),
     with_default("/DNSNodeMetaTXT", "dns_config.enable_additional_node_meta_txt", "true"),
     with_default("/DNSRecursorStrategy", "dns_config.recursor_strategy", "sequential"),
     with_default("/DefaultQueryTime", "default_query_time", "5m0s"),
     with_default("/HTTPUseCache", "http_config.use_cache", "true"),
     with_default("/MaxQueryTime", "max_query_time", "10m0s"),
-    with_default("/UIConfig/ContentPath", "ui_config.content_path", "/ui/"),
-    with_default("/UIContentPath", "ui_content_path", "/ui/"),
 ];
 
 /// Examines a `provider=` entry of the setting `key`.

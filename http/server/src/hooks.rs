@@ -56,6 +56,7 @@ pub struct Hooks {
     commands: Option<Arc<Commands>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
     pub(crate) memory_limit: Option<u64>,
+    pub(crate) ui_path: Option<String>,
 }
 
 impl Hooks {
@@ -100,6 +101,12 @@ impl Hooks {
     #[must_use]
     pub fn with_memory_limit(self, memory_limit: Option<u64>) -> Self {
         Self { memory_limit, ..self }
+    }
+
+    /// Sets a path at which the web UI is served besides `/ui/`. The path must begin and end with a slash.
+    #[must_use]
+    pub fn with_ui_path(self, ui_path: Option<String>) -> Self {
+        Self { ui_path, ..self }
     }
 
     /// Sets the function that converts a chunk of the log stream to JSON, for `?logjson`.

@@ -18,6 +18,7 @@ mod role;
 pub(crate) mod sources;
 mod templates;
 pub(crate) mod tls;
+mod ui;
 mod validate;
 pub(crate) mod wan;
 
@@ -71,6 +72,8 @@ pub(crate) struct Plan {
     /// Host names by which browsers may reach the HTTP API.
     pub(crate) allowed_hosts: Vec<String>,
     pub(crate) restrictions: Restrictions,
+    /// The path at which the web UI is served besides `/ui/`. It begins and ends with a slash.
+    pub(crate) ui_path: Option<String>,
     pub(crate) networks: AllowedNetworks,
     /// The time after its failure at which the cluster removes this client agent.
     pub(crate) advertised_reconnect_timeout: Option<Duration>,
@@ -181,6 +184,7 @@ impl Plan {
             start_join,
             allowed_hosts: config.http_allowed_hosts.iter().flatten().cloned().chain(own_names).collect(),
             restrictions: endpoints.restrictions,
+            ui_path: ui::content_path(&config, &mut warnings),
             networks,
             advertised_reconnect_timeout: gossip::advertised_timeout(&config, node.role.server, &mut warnings),
             txn_body_bytes,

@@ -192,7 +192,7 @@ impl Running {
             let shown = Arc::clone(&log);
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
-        let hooks = commands.with_hooks(hooks).with_memory_limit(memory_limit);
+        let hooks = commands.with_hooks(hooks).with_memory_limit(memory_limit).with_ui_path(plan.ui_path.clone());
         let http = lictor_http::Server::start_with(listeners, &http_options, hooks, call);
         http.connections().set_memory(&plan.quota());
         metrics.set_connections(http.connections());

@@ -211,6 +211,9 @@ settings! {
     "HTTP" {
         /// Serves the web UI at `/ui/`.
         ui as "ui_config.enabled" | "ui": bool, default "false, or true with `-dev`", "-ui";
+        /// Additional path at which the agent serves the web UI, such as `/consul/ui/`, for use behind a reverse proxy.
+        /// `/ui/` keeps working, and the API stays at `/v1/`.
+        ui_content_path as "ui_config.content_path" | "ui_content_path": String, default "`/ui/`", "-ui-content-path=<path>";
         /// Host names that web browsers may use to reach the API, besides `localhost` and the agent's own names. The
         /// agent rejects browser requests for other host names, except from an HTTPS proxy, to prevent DNS rebinding.
         http_allowed_hosts: Vec<String>;

@@ -25,9 +25,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "ports.proxy_min_port", "ports.sidecar_max_port", "ports.sidecar_min_port", "primary_gateways", "primary_gateways_interval",
         "performance.enable_xds_load_balancing", "tls.grpc", "xds",
     ], &["grpc-port=", "grpc-tls-port=", "primary-gateway="]),
-    because("the web UI is built in, and its path is always /ui/", &[
-        "ui_config.content_path", "ui_config.dir", "ui_content_path", "ui_dir",
-    ], &["ui-content-path=", "ui-dir="]),
+    because("the web UI is built in", &["ui_config.dir", "ui_dir"], &["ui-dir="]),
     because("the web UI does not contact other hosts", &[
         "ui_config.dashboard_url_templates", "ui_config.hcp_enabled", "ui_config.metrics_provider", "ui_config.metrics_provider_files",
         "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy",
