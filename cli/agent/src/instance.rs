@@ -18,7 +18,7 @@ use crate::notify::{self, State};
 use crate::plan::Plan;
 use crate::plan::sources::ChangeDetector;
 use crate::running::{Certificates, Process, ReloadRequest, Running, in_process_client};
-use crate::settings::PartialConfig;
+use crate::settings::{Count, PartialConfig};
 use crate::watch::WatchSet;
 
 /// The interval at which `auto_reload_config` checks the files.
@@ -235,7 +235,7 @@ impl Instance {
         self.running.dns.set_caching(plan.dns.caching);
         self.running.dns.set_soa(plan.dns.soa);
         self.running.commands.follow(plan);
-        let limit = |given: Option<usize>| given.filter(|most| *most > 0);
+        let limit = |given: Option<Count>| given.and_then(Count::positive);
         self.running.http.connections().set_limits(total, limit(plan.given.0.http_max_conns_per_client));
         self.running.http.connections().set_memory(&plan.quota());
         self.running.runtime.set_connections_per_address(limit(plan.given.0.rpc_max_conns_per_client));

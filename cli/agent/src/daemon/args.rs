@@ -75,6 +75,7 @@ mod tests {
     use clap::{Args as _, Command, FromArgMatches as _};
 
     use super::*;
+    use crate::settings::Count;
 
     /// Parses options in Consul's syntax, with a single dash.
     fn parsed(line: &[&str]) -> Result<PartialConfig, String> {
@@ -94,6 +95,7 @@ mod tests {
             "-retry-join=b",
             "-retry-interval=1m30s",
             "-retry-max=2",
+            "-retry-max-wan=-1",
             "-rejoin",
             "-node-meta=rack:7:8",
             "-node-meta",
@@ -107,7 +109,8 @@ mod tests {
             start_join: Some(vec!["10.0.0.1".into(), "10.0.0.2:9".into()]),
             retry_join: Some(vec!["a".into(), "b".into()]),
             retry_interval: Some(Duration::from_secs(90)),
-            retry_max: Some(2),
+            retry_max: Some(Count(2)),
+            retry_max_wan: Some(Count(0)),
             rejoin_after_leave: Some(true),
             node_meta: Some([("rack", "7:8"), ("zone", "z")].map(|(k, v)| (k.to_owned(), v.to_owned())).into()),
             serf_lan_port: Some(1),

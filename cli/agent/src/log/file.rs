@@ -72,7 +72,7 @@ impl LogFile {
             // The file is not world-readable, because logs contain names and addresses.
             mode: 0o640,
             is_audit: false,
-            max_bytes: Some(config.log_rotate_bytes()? as u64).filter(|bytes| *bytes > 0),
+            max_bytes: config.log_rotate_bytes()?.positive().map(|bytes| bytes as u64),
             max_age: if age.is_zero() { PartialConfig::default().log_rotate_duration()? } else { age },
             kept: Some(config.log_rotate_max_files()?)
                 .filter(|most| *most != 0)
@@ -300,6 +300,7 @@ fn rotated(path: &Path, nanoseconds: u128) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Count;
 
     fn opened(path: &Path, config: PartialConfig) -> RotatingFile {
         let config = PartialConfig { log_file: Some(path.display().to_string()), ..config };
@@ -322,8 +323,11 @@ mod tests {
         ] {
             let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
             fs::write(directory.path().join("lictor-9000000000000000000.log.gz"), "foreign").unwrap();
-            let config =
-                PartialConfig { log_rotate_bytes: Some(4), log_rotate_max_files: Some(most), ..Default::default() };
+            let config = PartialConfig {
+                log_rotate_bytes: Some(Count(4)),
+                log_rotate_max_files: Some(most),
+                ..Default::default()
+            };
             let mut file = opened(directory.path(), config);
             for (nanoseconds, line) in (0..).zip(["a\n", "b\n", "too long\n", "c\n", "d\n", "e\n"]) {
                 file.write(line, now + Duration::from_nanos(nanoseconds)).unwrap();

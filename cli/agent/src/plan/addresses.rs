@@ -220,9 +220,6 @@ pub(crate) fn retry_joinable(entries: &Option<Vec<AddressTemplate>>) -> Result<V
         Some("") => {
             Err("the join entry \"exec=\" has no command: add a command that prints the addresses to join".to_owned())
         }
-        None if entry.trim().is_empty() => {
-            Err("cannot join an empty address: use an IP address or a host name".to_owned())
-        }
         None if is_cloud_entry(entry) => check_cloud_entry(entry).map(|()| entry.to_string()),
         _ => Ok(entry.to_string()),
     };

@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(default.addresses, ["127.0.0.1:8600".parse().unwrap()]);
         assert_eq!((default.options.names.domain.as_str(), default.is_required), ("consul", false));
         let recursors =
-            ["8.8.8.8", "[2001:db8::1]", "10.0.0.1:5353", "localhost", "localhost:8600"].map(str::to_owned).to_vec();
+            ["8.8.8.8", "[2001:db8::1]", "10.0.0.1:5353", "localhost", "localhost:8600"].map(Into::into).to_vec();
         let config = PartialConfig { dns_port: Some(-1), recursors: Some(recursors), ..PartialConfig::default() };
         let disabled = plan(&config).unwrap();
         assert!(disabled.addresses.is_empty());
@@ -125,7 +125,6 @@ mod tests {
             PartialConfig { dns_port: Some(70_000), ..PartialConfig::default() },
             PartialConfig { dns_addr: Some("here".into()), ..PartialConfig::default() },
             PartialConfig { dns_addr: Some("unix:///run/l.sock".into()), ..PartialConfig::default() },
-            PartialConfig { recursors: Some(vec!["".into()]), ..PartialConfig::default() },
             PartialConfig { recursors: Some(vec!["localhost:dns".into()]), ..PartialConfig::default() },
             PartialConfig {
                 dns_service_ttl: Some([("web".to_owned(), "soon".to_owned())].into()),

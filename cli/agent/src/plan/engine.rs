@@ -99,7 +99,7 @@ fn gossip_options(config: &PartialConfig, address: SocketAddr, settings: &Settin
         bootstrap_expect: settings.bootstrap_expect,
         retry_join: retry_joinable(&config.retry_join)?,
         retry_interval: config.retry_interval()?,
-        retry_max: config.retry_max()?,
+        retry_max: config.retry_max()?.saturating_u32(),
         rejoin_after_leave: settings.rejoin_after_leave,
         send_coordinates: !config.disable_coordinates()?,
         ..default

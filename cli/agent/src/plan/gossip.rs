@@ -11,7 +11,7 @@ use crate::settings::PartialConfig;
 
 /// Builds the options of the LAN pool.
 pub(crate) fn lan(config: &PartialConfig, default: Options) -> Result<Options, String> {
-    let options = Options {
+    Ok(Options {
         probe_interval: config.lan_probe_interval()?,
         probe_timeout: config.lan_probe_timeout()?,
         gossip_interval: config.lan_gossip_interval()?,
@@ -20,13 +20,12 @@ pub(crate) fn lan(config: &PartialConfig, default: Options) -> Result<Options, S
         suspicion_mult: config.lan_suspicion_mult()?,
         reconnect_timeout: config.reconnect_timeout()?,
         ..default
-    };
-    checked(options, "gossip_lan")
+    })
 }
 
 /// Builds the options of the WAN pool.
 pub(crate) fn wan(config: &PartialConfig, default: Options) -> Result<Options, String> {
-    let options = Options {
+    Ok(Options {
         probe_interval: config.wan_probe_interval()?,
         probe_timeout: config.wan_probe_timeout()?,
         gossip_interval: config.wan_gossip_interval()?,
@@ -35,8 +34,7 @@ pub(crate) fn wan(config: &PartialConfig, default: Options) -> Result<Options, S
         suspicion_mult: config.wan_suspicion_mult()?,
         reconnect_timeout: config.reconnect_timeout_wan()?,
         ..default
-    };
-    checked(options, "gossip_wan")
+    })
 }
 
 /// Returns the reconnect timeout that this agent advertises. Warns if the setting has no effect.
@@ -85,11 +83,4 @@ pub(super) fn allowed_networks(
     networks.lan = parse("serf_lan_allowed_cidrs", &config.serf_lan_allowed_cidrs, Some(lan))?;
     networks.wan = parse("serf_wan_allowed_cidrs", &config.serf_wan_allowed_cidrs, wan)?;
     Ok(networks)
-}
-
-fn checked(options: Options, pool: &str) -> Result<Options, String> {
-    match options.probe_timeout > options.probe_interval {
-        true => Err(format!("{pool}.probe_timeout must not exceed {pool}.probe_interval")),
-        false => Ok(options),
-    }
 }

@@ -5,7 +5,7 @@ use lictor_core::api::storage;
 use lictor_core::config::Limits;
 
 use crate::memory_limit;
-use crate::settings::{Decimal, PartialConfig};
+use crate::settings::{Count, Decimal, PartialConfig};
 
 /// The factor that converts a server's rate limit to its burst size. As in Consul, a burst may contain this many
 /// seconds' worth of requests.
@@ -86,10 +86,10 @@ fn rates(config: &PartialConfig, server: bool, warnings: &mut Vec<String>) -> Re
         }
     } else {
         let burst = match config.rpc_max_burst()? {
-            0 => PartialConfig::default().rpc_max_burst()?,
+            Count(0) => PartialConfig::default().rpc_max_burst()?,
             burst => burst,
         };
-        rates.client = client_rate.map(|rate| Rate::new(rate, burst));
+        rates.client = client_rate.map(|rate| Rate::new(rate, burst.saturating_u32()));
         if is_enabled {
             warnings.push(
                 "limits.request_limits applies only to servers: use limits.rpc_rate on a client agent".to_owned(),

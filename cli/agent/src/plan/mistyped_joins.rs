@@ -7,6 +7,8 @@ use lictor_core::discovery::{command_of, is_cloud_entry};
 
 use crate::settings::PartialConfig;
 
+const PLACEHOLDER_START: &str = "<entry ";
+
 /// Replaces each mistyped join entry with a placeholder, and returns a warning for each. Templates must not have been
 /// expanded yet.
 ///
@@ -25,7 +27,7 @@ pub(super) fn redact(config: &mut PartialConfig) -> Vec<String> {
                 continue;
             }
             // The placeholder is no valid host name, so a join fails on it without a DNS query.
-            *entry = format!("<entry {position} of {setting}>").as_str().into();
+            *entry = format!("{PLACEHOLDER_START}{position} of {setting}>").as_str().into();
             warnings.push(format!(
                 "entry {position} of {setting} cannot be joined, because it contains white space: write one address \
                  per entry, or check the syntax of provider= and exec="
@@ -33,6 +35,11 @@ pub(super) fn redact(config: &mut PartialConfig) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Returns whether [`redact`] has written an entry.
+pub(super) fn is_placeholder(entry: &str) -> bool {
+    entry.starts_with(PLACEHOLDER_START)
 }
 
 /// Returns whether an entry has several words, but is neither a template, a cloud entry nor a command.

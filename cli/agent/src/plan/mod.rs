@@ -14,6 +14,7 @@ mod interfaces;
 mod limits;
 mod mistyped_joins;
 mod node;
+mod normalize;
 mod role;
 pub(crate) mod sources;
 mod templates;
@@ -148,7 +149,8 @@ impl Plan {
     pub(crate) fn of(mut config: PartialConfig) -> Result<Self, String> {
         let given = Given(config.clone());
         let mut warnings = mistyped_joins::redact(&mut config);
-        let config = templates::filled(config)?;
+        let mut config = templates::filled(config)?;
+        normalize::apply(&mut config, &mut warnings);
         warnings.extend(auto_join::warnings(&config));
         let node = Node::of(&config, &mut warnings)?;
         let endpoints = Endpoints::of(&config, &node, &mut warnings)?;

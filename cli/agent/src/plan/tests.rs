@@ -43,7 +43,7 @@ fn dev_mode_needs_no_data_directory() {
 
 #[test]
 fn invalid_settings_are_rejected_with_consul_messages() {
-    let cases: [(PartialConfig, &str); 21] = [
+    let cases: [(PartialConfig, &str); 19] = [
         (PartialConfig::default(), "Must specify data directory using -data-dir"),
         (PartialConfig { server: None, bootstrap_expect: Some(1), ..server() }, "Expect mode cannot be enabled"),
         (
@@ -63,15 +63,10 @@ fn invalid_settings_are_rejected_with_consul_messages() {
         (PartialConfig { serf_lan_bind: Some("host".into()), ..dev() }, "the serf_lan bind address must be"),
         (PartialConfig { serf_lan_port: Some(-1), ..dev() }, "ports.serf_lan must be from 0 to 65535"),
         (
-            PartialConfig { retry_interval: Some(Duration::ZERO), ..dev() },
-            "retry_interval must be greater than 0s, not 0s",
-        ),
-        (
-            PartialConfig { reconnect_timeout: Some(Duration::from_secs(60)), ..dev() },
-            "reconnect_timeout must be at least 8h, not 1m",
+            PartialConfig { lan_probe_interval: Some(Duration::ZERO), ..dev() },
+            "gossip_lan.probe_interval must be greater than 0s, not 0s",
         ),
         (PartialConfig { session_ttl_min: Some(Duration::from_secs(86_401)), ..dev() }, "must be at most 24h"),
-        (PartialConfig { lan_probe_timeout: Some(Duration::from_secs(2)), ..dev() }, "must not exceed"),
         (PartialConfig { start_join: Some(vec!["provider=aws".into()]), ..dev() }, "move the entry to retry_join"),
         (PartialConfig { node_meta: Some([("a b".to_owned(), String::new())].into()), ..dev() }, "node_meta"),
     ];

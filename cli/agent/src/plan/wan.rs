@@ -42,7 +42,11 @@ pub(crate) fn plan(config: &PartialConfig, addresses: &PeerAddresses) -> Result<
         start_join,
         pool: Wan {
             options: gossip::wan(config, default.options)?,
-            retry: Retry { join, interval: config.retry_interval_wan()?, max: config.retry_max_wan()? },
+            retry: Retry {
+                join,
+                interval: config.retry_interval_wan()?,
+                max: config.retry_max_wan()?.saturating_u32(),
+            },
             ..default
         },
     }))
@@ -50,8 +54,6 @@ pub(crate) fn plan(config: &PartialConfig, addresses: &PeerAddresses) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -75,7 +77,6 @@ mod tests {
         for wrong in [
             PartialConfig { start_join_wan: Some(vec!["a".into()]), ..off },
             PartialConfig { serf_wan_port: Some(70_000), ..PartialConfig::default() },
-            PartialConfig { retry_interval_wan: Some(Duration::ZERO), ..PartialConfig::default() },
             PartialConfig { serf_wan_bind: text("here"), ..PartialConfig::default() },
         ] {
             assert!(plan(&wrong, None).is_err(), "{wrong:?}");

@@ -8,7 +8,7 @@ use lictor_core::duration;
 use serde_json::{Map, Value, json};
 
 use crate::plan::tls::Tls;
-use crate::settings::PartialConfig;
+use crate::settings::{Count, PartialConfig};
 
 /// The connection limit to report if no limit is configured. This is Consul's default.
 const CONNECTIONS_PER_CLIENT: usize = 200;
@@ -39,7 +39,7 @@ impl DebugConfig {
 
     /// Updates the keys that a reload may change.
     pub(crate) fn reload(&self, config: &PartialConfig, tls: &Tls) {
-        let limit = config.http_max_conns_per_client.filter(|most| *most > 0).unwrap_or(CONNECTIONS_PER_CLIENT);
+        let limit = config.http_max_conns_per_client.and_then(Count::positive).unwrap_or(CONNECTIONS_PER_CLIENT);
         let keys = [
             ("HTTPMaxConnsPerClient", json!(limit)),
             ("VerifyIncoming", json!(tls.policy.verify_incoming)),

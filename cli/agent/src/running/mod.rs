@@ -37,6 +37,7 @@ use crate::inspector::Inspector;
 use crate::log::{Level, Log, json_line};
 use crate::metrics::{Features, Metrics};
 use crate::plan::{Address, Plan, Ports};
+use crate::settings::Count;
 use crate::socket_store::Inherited;
 use crate::{ipv6_only, memory_shares};
 use crate::{notify, pid_file};
@@ -138,7 +139,7 @@ impl Running {
         plan.pid_file.as_deref().map(pid_file::write).transpose()?;
 
         let (tls, seed) = (certificates.peers.clone(), random_seed());
-        let connections_per_address = given.rpc_max_conns_per_client.filter(|most| *most > 0);
+        let connections_per_address = given.rpc_max_conns_per_client.and_then(Count::positive);
         let guard = process.map(|process| process.guard.clone());
         let memory_limit = plan.quota().memory();
         if let Some(limit) = memory_limit {
@@ -284,7 +285,7 @@ fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
     let default_policy = ("X-Consul-Default-ACL-Policy".to_owned(), if denies { "deny" } else { "allow" }.to_owned());
     let mut options = lictor_http::Options {
         max_connections: http_connections(!plan.dns.options.recursors.is_empty()),
-        max_connections_per_client: given.http_max_conns_per_client.filter(|most| *most > 0),
+        max_connections_per_client: given.http_max_conns_per_client.and_then(Count::positive),
         response_headers: given
             .http_api_response_headers
             .clone()

@@ -132,6 +132,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::settings::Count;
 
     fn read(object: &Value) -> Result<ParsedFile, String> {
         ParsedFile::of(object.as_object().unwrap())
@@ -189,7 +190,7 @@ mod tests {
             start_join: Some(vec!["10.0.0.1".into()]),
             retry_join: Some(vec!["a".into(), "b:9".into()]),
             retry_interval: Some(Duration::from_secs(5)),
-            retry_max: Some(3),
+            retry_max: Some(Count(3)),
             rejoin_after_leave: Some(true),
             serf_lan_bind: Some("10.0.0.2".into()),
             node_meta: Some([("rack".to_owned(), "7".to_owned())].into()),

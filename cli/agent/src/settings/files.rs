@@ -169,7 +169,7 @@ pub(super) fn read_text(file: &Path) -> Result<String, String> {
 
 /// Parses the text of a file, which may be empty. An error names the file.
 pub(super) fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile, String> {
-    if text.trim().is_empty() {
+    if matches!(text.trim(), "" | "null") {
         return Ok(ParsedFile::default());
     }
     let failed = |why: String| format!("Error decoding '{name}': {why}");
@@ -239,10 +239,7 @@ mod tests {
         );
         assert!(explained.contains("ignoring segment (no effect in this release): Lictor has no"), "{explained}");
         assert!(
-            warning.ends_with(
-                "b.json: ignoring ui_dir (no effect in this release): the web UI is built in, and its path is \
-                 always /ui/"
-            ),
+            warning.ends_with("b.json: ignoring ui_dir (no effect in this release): the web UI is built in"),
             "{warning}"
         );
     }
@@ -286,7 +283,7 @@ mod tests {
         );
         assert!(error(r#"{"name": "shop", "ttl": "1s"}"#).contains("a check definition must be wrapped in"));
         assert!(!error(r#"{"prot": 1, "name": "x"}"#).contains("must be wrapped in"), "a misspelt key is neither");
-        for empty in ["", " \n"] {
+        for empty in ["", " \n", "null\n"] {
             assert_eq!(parse("F", empty, Format::Json), Ok(ParsedFile::default()));
         }
     }

@@ -18,6 +18,9 @@ const REPEATED: [(&str, &str); 2] = [("check", "checks"), ("service", "services"
 const USER_DEFINED_MAPS: [&str; 7] =
     ["header", "http_api_response_headers", "meta", "node_meta", "response_headers", "service_ttl", "tagged_addresses"];
 
+/// The keys that hold one object, besides the sections and `USER_DEFINED_MAPS`.
+const OBJECTS: [&str; 3] = ["check", "service", "weights"];
+
 /// The keys that hold a command line. If one of these keys is repeated, the later command replaces the earlier one. All
 /// other repeated lists are concatenated.
 const COMMANDS: [&str; 3] = ["args", "script_args", "scriptargs"];
@@ -92,6 +95,11 @@ impl Content {
     /// Adds a field to `object`, merging objects and lists that have the same name.
     fn put(&mut self, object: &mut Map<String, Value>, path: &str, name: String, value: Value) {
         let key = if USER_DEFINED_MAPS.contains(&last(path)) { "" } else { &*name };
+        // Some languages write an empty object as an empty list, and a header without values as `null`.
+        let is_object = OBJECTS.contains(&key) || USER_DEFINED_MAPS.contains(&key);
+        if is_object && value.as_array().is_some_and(Vec::is_empty) || last(path) == "header" && value.is_null() {
+            return;
+        }
         // Unlike `check` and `service`, `watch` is not a setting, so even a single block goes into `watches`.
         if key == "watch" {
             return self.put(object, path, "watches".to_owned(), value);
@@ -202,6 +210,15 @@ mod tests {
         ] {
             assert_eq!(value(text), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn empty_list_for_an_object_counts_as_absent() {
+        let text = r#"{"node_meta": [], "check": [], "retry_join": [], "service": {
+            "name": "a", "meta": [], "weights": [], "tags": [], "check": {"header": {"A": null, "check": []}}
+        }}"#;
+        let service = json!({ "name": "a", "tags": [], "check": { "header": { "check": [] } } });
+        assert_eq!(value(text), json!({ "retry_join": [], "service": service }));
     }
 
     #[test]

@@ -256,6 +256,11 @@ impl Scalar for Duration {
     }
 }
 
+/// Reads a string in a list or a map. As in Consul, `null` is the empty string.
+fn element(value: &Value) -> Option<String> {
+    if value.is_null() { Some(String::new()) } else { value.as_str().map(str::to_owned) }
+}
+
 impl Kind for Vec<String> {
     const NAME: &'static str = "list of strings";
 
@@ -263,7 +268,7 @@ impl Kind for Vec<String> {
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
         let read = match value {
             Value::String(text) => Some(vec![text.clone()]),
-            _ => value.as_array().and_then(|all| all.iter().map(|text| text.as_str().map(str::to_owned)).collect()),
+            _ => value.as_array().and_then(|all| all.iter().map(element).collect()),
         };
         read.ok_or_else(|| wrong(key, "a list of strings", value))
     }
@@ -287,7 +292,7 @@ impl Kind for BTreeMap<String, String> {
     const NAME: &'static str = "map of strings";
 
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
-        let pair = |(name, text): (&String, &Value)| Some((name.clone(), text.as_str()?.to_owned()));
+        let pair = |(name, text): (&String, &Value)| Some((name.clone(), element(text)?));
         let read = value.as_object().and_then(|object| object.iter().map(pair).collect());
         read.ok_or_else(|| wrong(key, "an object with string values", value))
     }

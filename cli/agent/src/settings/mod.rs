@@ -14,6 +14,7 @@
 //! `plan` module consumes the settings, and `kinds.rs` defines their types.
 
 mod audit;
+mod count;
 mod decimal;
 mod definitions;
 mod exec;
@@ -34,6 +35,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub(crate) use audit::AuditSink;
+pub(crate) use count::Count;
 pub(crate) use decimal::Decimal;
 pub(crate) use file::{MAX_LISTED_KEYS, ParsedFile};
 use kinds::ABOVE_ZERO;
@@ -78,7 +80,7 @@ settings! {
         /// named `lictor.log`.
         log_file: String, "-log-file=<path>";
         /// Size in bytes at which the log file is rotated. 0 means no limit.
-        log_rotate_bytes: usize = 0, "-log-rotate-bytes=<number>";
+        log_rotate_bytes: Count = Count(0), "-log-rotate-bytes=<number>";
         /// Age at which the log file is rotated. 0s selects the default.
         log_rotate_duration: Duration = 24 * HOUR, "-log-rotate-duration=<duration>";
         /// Number of rotated log files to keep. 0 keeps all of them, and -1 keeps none.
@@ -150,10 +152,10 @@ settings! {
         /// `provider=NAME ...` for cloud auto-join, or `exec=COMMAND` for a command that prints addresses.
         retry_join: Vec<AddressTemplate>, "-retry-join=<address>";
         /// Time between attempts to join through `retry_join`. If `retry_max` is 0, the first retries come sooner: the
-        /// delay starts at 1s and doubles up to this value.
-        retry_interval: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval=<duration>";
+        /// delay starts at 1s and doubles up to this value. 0s means 1s.
+        retry_interval: Duration = Duration::from_secs(30), "-retry-interval=<duration>";
         /// Maximum number of attempts to join. The agent exits if they all fail. 0 means no limit.
-        retry_max: u32 = 0, "-retry-max=<number>";
+        retry_max: Count = Count(0), "-retry-max=<number>";
         /// Addresses of existing agents through which this agent joins the cluster at startup. This agent does not
         /// retry, and exits if none of the listed agents responds.
         start_join: Vec<AddressTemplate>, "-join=<address>";
@@ -226,7 +228,7 @@ settings! {
         http_api_response_headers | "http_config.response_headers": BTreeMap<String, String>;
         /// Maximum number of open connections to the HTTP API from a single IP address. The API also has a [total
         /// connection limit](limits.md#connections), which the agent derives from its limit on open files.
-        http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "75% of the API's total \
+        http_max_conns_per_client as "limits.http_max_conns_per_client": Count, default "75% of the API's total \
             connection limit", on reload;
         /// Name or ID of the user that owns the Unix sockets on which the agent serves the API.
         socket_user as "unix_sockets.user": String, default "the agent's user";
@@ -250,7 +252,7 @@ settings! {
         rpc_rate as "limits.rpc_rate": Decimal, default "no limit", on reload;
         /// Number of requests that a client agent may send in one burst before `limits.rpc_rate` throttles it. 0
         /// selects the default.
-        rpc_max_burst as "limits.rpc_max_burst": u32 = 1000, on reload;
+        rpc_max_burst as "limits.rpc_max_burst": Count = Count(1000), on reload;
         /// How a server handles requests that exceed `read_rate` or `write_rate`: `enforcing` rejects them,
         /// `permissive` serves them but counts them in a metric, and `disabled` ignores the limits.
         request_limits_mode as "limits.request_limits.mode": String = "disabled".into(), on reload;
@@ -266,8 +268,9 @@ settings! {
         alt_domain: String, "-alt-domain=<name>";
         /// Addresses or host names of upstream DNS servers. The agent forwards queries for names outside its domain to
         /// these servers, in order. Without upstream servers, the agent refuses such queries.
-        recursors | "recursor": Vec<String>, "-recursor=<address>", on reload;
-        /// How long the agent waits for a response from each upstream DNS server in `recursors`.
+        recursors | "recursor": Vec<AddressTemplate>, "-recursor=<address>", on reload;
+        /// How long the agent waits for a response from each upstream DNS server in `recursors`. 0s selects the
+        /// default.
         dns_recursor_timeout as "dns_config.recursor_timeout": Duration = Duration::from_secs(2), on reload;
         /// Omits service instances from DNS answers if they have a check in the warning state. Instances with a
         /// critical check are always omitted.
@@ -475,14 +478,15 @@ settings! {
         /// Networks in which the agents of this datacenter may be, in CIDR notation. This agent ignores gossip from and
         /// about other addresses. Set the same list on all agents. The list does not protect `ports.server`.
         serf_lan_allowed_cidrs: Vec<String>, default "all addresses", "-serf-lan-allowed-cidrs=<network>";
-        /// Time after which a failed agent is removed from the member list.
-        reconnect_timeout: Duration = 72 * HOUR, in 8 * HOUR..;
+        /// Time after which a failed agent is removed from the member list. 0s selects the default, and less than
+        /// 8h causes a warning.
+        reconnect_timeout: Duration = 72 * HOUR;
         /// Shorter `reconnect_timeout` that the cluster applies to this client agent. On a server, or with an invalid
         /// value, the setting only causes a warning.
         advertise_reconnect_timeout: Duration;
         /// Interval at which the agent probes another member to check that it is alive.
         lan_probe_interval as "gossip_lan.probe_interval": Duration = Duration::from_secs(1), in ABOVE_ZERO;
-        /// Timeout for the response to a probe. It must not exceed `gossip_lan.probe_interval`.
+        /// Timeout for the response to a probe. A value above `gossip_lan.probe_interval` is reduced to that interval.
         lan_probe_timeout as "gossip_lan.probe_timeout": Duration = Duration::from_millis(500), in ABOVE_ZERO;
         /// Multiplier for the suspicion timeout. A member that does not answer a probe becomes suspect, and is marked
         /// as failed unless it responds within the suspicion timeout. Higher values mean fewer false alarms but slower
@@ -505,10 +509,10 @@ settings! {
         /// One address is enough. This server retries until one of the listed servers responds. An entry can also be
         /// `provider=NAME ...` for cloud auto-join, or `exec=COMMAND` for a command that prints addresses.
         retry_join_wan: Vec<AddressTemplate>, "-retry-join-wan=<address>";
-        /// Time between attempts to join a remote datacenter.
-        retry_interval_wan: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval-wan=<duration>";
+        /// Time between attempts to join a remote datacenter. 0s means 1s.
+        retry_interval_wan: Duration = Duration::from_secs(30), "-retry-interval-wan=<duration>";
         /// Maximum number of attempts to join a remote datacenter. The server exits if they all fail. 0 means no limit.
-        retry_max_wan: u32 = 0, "-retry-max-wan=<number>";
+        retry_max_wan: Count = Count(0), "-retry-max-wan=<number>";
         /// Like `retry_join_wan`, but without retries. This server exits at startup if none of the listed servers
         /// responds.
         start_join_wan: Vec<AddressTemplate>, "-join-wan=<address>";
@@ -528,8 +532,9 @@ settings! {
         /// ID on the new servers, so that client agents and remote datacenters accept them. On a client agent, set the
         /// ID of another cluster to move the agent there. `lictor status` shows the ID.
         datacenter_id: String, "-datacenter-id=<uuid>";
-        /// Time after which a failed server of a remote datacenter is removed from the member list.
-        reconnect_timeout_wan: Duration = 72 * HOUR, in 8 * HOUR..;
+        /// Time after which a failed server of a remote datacenter is removed from the member list. 0s selects the
+        /// default, and less than 8h causes a warning.
+        reconnect_timeout_wan: Duration = 72 * HOUR;
         /// Same as `gossip_lan.probe_interval`, but for gossip between datacenters.
         wan_probe_interval as "gossip_wan.probe_interval": Duration = Duration::from_secs(5), in ABOVE_ZERO;
         /// Same as `gossip_lan.probe_timeout`, but for gossip between datacenters.
@@ -550,9 +555,10 @@ settings! {
         /// Maximum number of open connections from a single IP address to each of `ports.server`, `ports.serf_lan` and
         /// `ports.serf_wan`. Each port also has a [total connection limit](limits.md#connections), which the agent
         /// derives from its limit on open files.
-        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "75% of the port's total \
+        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": Count, default "75% of the port's total \
             connection limit", on reload;
-        /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3.
+        /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3. 0 selects the
+        /// default.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
         /// Highest version of Lictor's agent-to-agent protocol that this agent uses. The cluster switches to a new
         /// version only when all servers allow it. To keep an upgrade reversible, limit one server in each datacenter

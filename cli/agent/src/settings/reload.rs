@@ -11,7 +11,7 @@
 use lictor_core::config::ApiScripts;
 
 use super::table::Setting;
-use super::{Decimal, PartialConfig, SETTINGS};
+use super::{Count, Decimal, PartialConfig, SETTINGS};
 
 /// The settings that have no bearing on who may do what through this agent. A trailing `*` matches any suffix.
 #[rustfmt::skip]
@@ -81,8 +81,10 @@ fn is_safe_change(key: &str, old: &PartialConfig, new: &PartialConfig) -> bool {
     let lowers = |limit: fn(&PartialConfig) -> Option<f64>| {
         limit(old).is_none_or(|old| limit(new).is_some_and(|new| new <= old))
     };
-    let lowers_count =
-        |old: Option<usize>, new: Option<usize>| new.is_some_and(|new| new > 0 && old.is_none_or(|old| new <= old));
+    let lowers_count = |old: Option<Count>, new: Option<Count>| {
+        new.is_some_and(|new| new.positive().is_some() && old.is_none_or(|old| new <= old))
+    };
+    let recurses = |config: &PartialConfig| config.recursors.iter().flatten().any(|entry| !entry.trim().is_empty());
     let is_tls13 = |version: &Option<String>| matches!(version.as_deref(), Some("tls13" | "TLSv1_3"));
     match key {
         // The stored keyring overrides a replaced key.
@@ -94,9 +96,7 @@ fn is_safe_change(key: &str, old: &PartialConfig, new: &PartialConfig) -> bool {
         "acl_token" => is_unset(&new.acl_token),
         "acl_agent_master_token" => is_unset(&new.acl_agent_master_token),
         "acl.tokens.dns" => is_unset(&new.acl_dns_token) && is_unset(&new.acl_token),
-        "recursors" => {
-            new.recursors.as_ref().is_none_or(Vec::is_empty) || old.recursors.iter().flatten().next().is_some()
-        }
+        "recursors" => recurses(old) || !recurses(new),
         "verify_incoming" => keeps(|config| config.verify_incoming),
         "verify_incoming_rpc" => keeps(|config| config.verify_incoming_rpc),
         "verify_incoming_https" => keeps(|config| config.verify_incoming_https),
