@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use lictor_core::config::Config;
+use lictor_runtime::dns::Soa;
 
 use crate::plan::{Address, Plan, Ports};
 use crate::running::Certificates;
 use crate::settings::files::{self, Format};
+use crate::settings::{Ambiguity, find_ambiguities};
 
 /// Validates configuration files and directories as the agent does at startup, and returns the warnings. `format` is
 /// the value of `-config-format`.
@@ -75,6 +77,50 @@ pub fn placement(paths: &[PathBuf], format: &str) -> Result<Placement, String> {
         http: plan.http.iter().filter_map(Address::tcp).collect(),
         https: plan.https.iter().filter_map(Address::tcp).collect(),
         dns: plan.dns.addresses,
+    })
+}
+
+/// Lictor's reading of the settings that can mean something else to Consul.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Interpretation {
+    /// The engine's configuration.
+    pub config: Config,
+    /// The first key of each setting that the files contain.
+    pub given_keys: Vec<&'static str>,
+    /// The addresses that the agent joins without retries, in its own datacenter.
+    pub start_join: Vec<String>,
+    /// The addresses that the agent joins without retries, in other datacenters.
+    pub start_join_wan: Vec<String>,
+    /// Whether a watch lacks a token of its own.
+    pub has_watch_without_token: bool,
+    /// The timers of the SOA record.
+    pub soa: Soa,
+    /// Whether HTTPS clients need a certificate.
+    pub verifies_https: bool,
+    /// Whether other agents need a certificate.
+    pub verifies_rpc: bool,
+    /// The keys and files that Consul reads differently.
+    pub ambiguities: Vec<Ambiguity>,
+}
+
+/// Returns Lictor's reading of the settings that can mean something else to Consul.
+///
+/// # Errors
+///
+/// Fails like [`validate`].
+pub fn interpretation(paths: &[PathBuf], format: &str) -> Result<Interpretation, String> {
+    let plan = load(paths, format)?.plan;
+    Ok(Interpretation {
+        given_keys: plan.given.0.given_keys(),
+        start_join: plan.start_join,
+        start_join_wan: plan.wan.map(|wan| wan.start_join).unwrap_or_default(),
+        has_watch_without_token: plan.given.0.watches.iter().flatten().any(|watch| watch.token.is_none()),
+        soa: plan.dns.soa,
+        verifies_https: plan.tls.verify_clients,
+        verifies_rpc: plan.tls.policy.verify_incoming,
+        ambiguities: find_ambiguities(paths, Format::parse(format)?, &plan.given.0)?,
+        config: plan.core,
     })
 }
 

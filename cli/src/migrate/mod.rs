@@ -1,6 +1,7 @@
 //! `lictor migrate`: prepares the migration of a Consul cluster.
 
 mod cluster;
+mod differences;
 mod placement;
 mod rehearsal;
 mod report;
@@ -87,6 +88,7 @@ impl Check {
         let client = Client::new(self.client.clone()).map_err(|error| query_failure(&error))?;
         let agent: Value = cluster::get(&client, "agent/self").map_err(|error| query_failure(&error))?;
         let mut report = cluster::examine(&client, &agent);
+        differences::examine(&agent["DebugConfig"], &mut report);
         let config = self.configuration(&agent, &mut report);
         let takeover = self.data_dir.as_ref().and_then(|path| local_state(path, config.clone(), &mut report));
 
@@ -128,6 +130,10 @@ impl Check {
                 }
             }
             Err(why) => report.problem(KIND, "", why),
+        }
+
+        if let Ok(ours) = daemon::interpretation(&self.config_file, &self.config_format) {
+            differences::compare(&agent["DebugConfig"], &ours, report);
         }
 
         let config = daemon::engine_config(&self.config_file, &self.config_format).ok()?;

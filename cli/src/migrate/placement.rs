@@ -45,6 +45,11 @@ pub(super) fn compare(agent: &Value, placement: &Placement, report: &mut Report)
         }
     }
 
+    // Port 0 disables the pool in Consul, and selects a free port in Lictor.
+    if let Some(wan) = config.wan.as_ref().filter(|_| agent["DebugConfig"]["SerfPortWAN"] == -1) {
+        report.problem(KIND, "WAN gossip", difference("no address", &wan.address.to_string()));
+    }
+
     for (purpose, name, ours) in [("HTTP", "HTTPAddrs", http), ("HTTPS", "HTTPSAddrs", https), ("DNS", "DNSAddrs", dns)]
     {
         let Some(theirs) = agent["DebugConfig"][name].as_array() else { continue };

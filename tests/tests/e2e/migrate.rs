@@ -229,6 +229,7 @@ fn check_compares_the_name_and_the_addresses() {
     let agent = json!({"DebugConfig": {
         "NodeName": "a", "AdvertiseAddrLAN": "127.0.0.2", "SerfAdvertiseAddrLAN": "tcp://127.0.0.2:8301",
         "RPCAdvertiseAddr": "tcp://127.0.0.2:8300", "DNSAddrs": ["tcp://127.0.0.1:8600", "udp://127.0.0.1:8600"],
+        "SerfPortWAN": -1,
     }});
     let routes = vec![("agent/self", 200, agent.to_string().into_bytes())];
     let consul = serve(TcpListener::bind("127.0.0.1:0").unwrap(), routes);
@@ -241,6 +242,8 @@ fn check_compares_the_name_and_the_addresses() {
         (json!({"node_name": "b"}), json!(["node_name"])),
         (json!({"bind_addr": "127.0.0.3"}), json!(["advertise_addr"])),
         (json!({"ports": {"serf_lan": 9301, "dns": -1}}), json!(["LAN gossip", "DNS"])),
+        (json!({"server": true, "bootstrap": true, "ports": {"serf_wan": 0}}), json!(["WAN gossip"])),
+        (json!({"acl_token": "a", "acl": {"tokens": {"default": "b"}}}), json!(["acl.tokens.default"])),
     ] {
         write(files.path(), "2.json", change);
         let output = run(consul, &["migrate", "check", "-format=json", &config_dir]);

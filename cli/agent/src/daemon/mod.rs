@@ -47,9 +47,9 @@ use crate::support::signals::{ENDING, Signals, go_name};
 use crate::version::{VERSION, consul_version, is_named_consul};
 #[doc(hidden)]
 pub use crate::{
-    configtest::{Placement, certificate_faults, engine_config, placement},
+    configtest::{Interpretation, Placement, certificate_faults, engine_config, interpretation, placement},
     plan::auto_join::check_cloud_entry,
-    settings::reason_ignored,
+    settings::{Ambiguity, reason_ignored},
 };
 
 /// The overall timeout for leaving the cluster. It covers removing a server from raft, gossiping the intent to leave,

@@ -13,6 +13,7 @@
 //! user's value or the default, checked against the bounds. The compiler warns about a default that is never used. The
 //! `plan` module consumes the settings, and `kinds.rs` defines their types.
 
+mod ambiguities;
 mod audit;
 mod count;
 mod decimal;
@@ -34,6 +35,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+pub use ambiguities::Ambiguity;
+pub(crate) use ambiguities::find as find_ambiguities;
 pub(crate) use audit::AuditSink;
 pub(crate) use count::Count;
 pub(crate) use decimal::Decimal;

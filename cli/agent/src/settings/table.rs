@@ -69,6 +69,12 @@ impl PartialConfig {
         Ok(())
     }
 
+    /// Returns the first key of each setting that has a value.
+    pub(crate) fn given_keys(&self) -> Vec<&'static str> {
+        let unset = Self::default();
+        SETTINGS.iter().filter(|setting| !(setting.is_same)(self, &unset)).map(Setting::key).collect()
+    }
+
     /// Compares these settings with `other`, and returns the keys of the settings that differ. A key
     /// that also has a newer name is formatted as `key (newer name)`.
     pub(crate) fn changed(&self, other: &Self) -> Vec<String> {
