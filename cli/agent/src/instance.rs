@@ -82,8 +82,7 @@ pub(crate) struct Instance {
 
 impl Instance {
     pub(crate) fn new(inputs: Inputs, plan: Arc<Plan>, running: Running, process: Option<Process>) -> Self {
-        // Unlike checks, watch handlers inherit the raised open file limit.
-        let guard = process.as_ref().map(|process| process.guard.clone().with_file_limit(None));
+        let guard = process.as_ref().map(|process| process.guard.clone());
         let watches = WatchSet::new(running.handle(), in_process_client(running.connector.clone()), guard);
         let changes = ChangeDetector::new(plan.sources.clone());
         let mut polls = interval(POLL_INTERVAL);

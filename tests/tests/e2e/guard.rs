@@ -108,3 +108,28 @@ fn guard_ignores_signals_and_agent_cleans_up_if_it_is_killed() {
     wait_until_gone(&command);
     assert!(agent.end(Signal::INT).code().is_some());
 }
+
+#[test]
+fn all_children_of_the_agent_get_the_original_open_file_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = |name: &str| directory.path().join(name);
+    let report = |name: &str| format!("ulimit -Sn >>{}", file(name).display());
+    let settings = json!({
+        "watches": [
+            { "type": "key", "key": "a", "handler": report("handler") },
+            { "type": "key", "key": "a", "args": ["sh", "-c", report("args")] },
+        ],
+        "enable_local_script_checks": true,
+        "check": { "name": "limit", "args": ["sh", "-c", report("check")], "interval": "1s" },
+        "retry_join": [format!("exec={}", report("discovery"))],
+    });
+    fs::write(file("agent.json"), settings.to_string()).unwrap();
+    let mut command = Command::new("sh");
+    command.args(["-c", "ulimit -Sn 500 && exec \"$@\"", "sh"]);
+    let _agent = Agent::start_by(command, &["-dev", &format!("-config-file={}", file("agent.json").display())]);
+
+    for name in ["handler", "args", "check", "discovery"] {
+        let limits = until(name, || fs::read_to_string(file(name)).ok().filter(|text| text.ends_with('\n')));
+        assert_eq!(limits.lines().next(), Some("500"), "{name}");
+    }
+}
