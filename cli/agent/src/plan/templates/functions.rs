@@ -1,6 +1,7 @@
 //! The functions that templates can call: the functions of go-sockaddr, and the Go built-ins that are useful for
 //! addresses.
 
+use std::cell::OnceCell;
 use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -8,8 +9,16 @@ use super::run::Value;
 use crate::plan::interfaces::{InterfaceAddress, is_private};
 use crate::support::regexp;
 
-/// Evaluates the address template function `name`. `machine` holds the addresses of the local network interfaces.
-pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[InterfaceAddress]) -> Result<Value, String> {
+/// The local network interfaces, as one template sees them.
+pub(super) struct Machine<'a> {
+    pub(super) addresses: &'a [InterfaceAddress],
+    /// The error of the first interface name that was neither found nor a valid regular expression. Such a name only
+    /// matches nothing, because the template may have a fallback.
+    pub(super) invalid_pattern: OnceCell<String>,
+}
+
+/// Evaluates the address template function `name`.
+pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &Machine<'_>) -> Result<Value, String> {
     if let Some(value) = call_builtin(name, &arguments)? {
         return Ok(value);
     }
@@ -29,7 +38,7 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[InterfaceAd
         None if LIST_FUNCTIONS.contains(&name) => {
             Err(format!("{name} expects a list of addresses as its input, not a string"))
         }
-        None => find(name, &texts, machine.to_vec()),
+        None => find(name, &texts, machine),
     }
 }
 
@@ -105,7 +114,8 @@ fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
 }
 
 /// Calls a function that looks up addresses of this machine.
-fn find(name: &str, arguments: &[&str], mut all: Vec<InterfaceAddress>) -> Result<Value, String> {
+fn find(name: &str, arguments: &[&str], machine: &Machine<'_>) -> Result<Value, String> {
+    let mut all = machine.addresses.to_vec();
     let reachable = |found: &InterfaceAddress| found.is_up && is_forwardable(found.address);
     match (name, arguments) {
         ("GetAllInterfaces", []) => return Ok(Value::Addresses(all)),
@@ -116,7 +126,16 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<InterfaceAddress>) -> Resul
         ("GetPublicInterfaces" | "GetPublicIP" | "GetPublicIPs", []) => {
             all.retain(|found| reachable(found) && !is_private(found.address));
         }
-        ("GetInterfaceIP" | "GetInterfaceIPs", [interface]) => all.retain(|found| found.interface == *interface),
+        ("GetInterfaceIP" | "GetInterfaceIPs", [interface])
+            if all.iter().any(|found| found.interface == *interface) =>
+        {
+            all.retain(|found| found.interface == *interface);
+        }
+        ("GetInterfaceIP", [pattern]) => {
+            let first = matching(pattern, machine).into_iter().find(|found| is_forwardable(found.address));
+            return joined(first.as_slice(), "address", "").map(Value::Text);
+        }
+        ("GetInterfaceIPs", [pattern]) => return joined(&matching(pattern, machine), "address", " ").map(Value::Text),
         _ => {
             return Err(format!(
                 "the function {name} is unknown, or has the wrong number of arguments ({} given)",
@@ -130,6 +149,21 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<InterfaceAddress>) -> Resul
         name if name.ends_with("IPs") => Value::Text(joined(&all, "address", " ")?),
         _ => Value::Text(joined(&all[..all.len().min(1)], "address", "")?),
     })
+}
+
+/// Returns the addresses of the interfaces whose names match a regular expression. As in go-sockaddr, IPv4 comes first,
+/// and then the larger network, regardless of the default route.
+fn matching(pattern: &str, machine: &Machine<'_>) -> Vec<InterfaceAddress> {
+    let pattern = match regexp::compile(pattern) {
+        Ok(pattern) => pattern,
+        Err(why) => {
+            machine.invalid_pattern.get_or_init(|| why);
+            return Vec::new();
+        }
+    };
+    let mut found: Vec<_> = machine.addresses.iter().filter(|one| pattern.is_match(&one.interface)).cloned().collect();
+    found.sort_by_key(|one| (one.address.is_ipv6(), one.prefix));
+    found
 }
 
 /// Calls a function that filters, sorts, transforms or describes a list of addresses.

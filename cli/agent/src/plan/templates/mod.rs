@@ -10,6 +10,9 @@ mod functions;
 mod run;
 mod syntax;
 
+use std::cell::OnceCell;
+
+use functions::Machine;
 use run::Runner;
 
 use super::interfaces::{InterfaceAddress, addresses};
@@ -30,10 +33,12 @@ const NOTHING: &str = "\0";
 /// port suffix.
 fn fill(text: &str, addresses: &[InterfaceAddress]) -> Result<String, String> {
     let named = |why: String| format!("cannot expand the template {text}: {why}");
-    let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;
+    let machine = Machine { addresses, invalid_pattern: OnceCell::new() };
+    let filled = syntax::parse(text).and_then(|nodes| Runner::new(&machine).run(&nodes)).map_err(named)?;
     let mut words = filled.split_whitespace().filter(|word| *word != NOTHING).peekable();
     if words.peek().is_none() || words.any(|word| word.contains(NOTHING)) {
-        return Err(named("it matches none of this machine's addresses".to_owned()));
+        let cause = machine.invalid_pattern.get().map(|why| format!(" ({why})")).unwrap_or_default();
+        return Err(named(format!("it matches none of this machine's addresses{cause}")));
     }
     Ok(filled.replace(NOTHING, "").trim().to_owned())
 }
@@ -117,6 +122,29 @@ mod tests {
         }
         let many = format!("{{{{ GetPrivateInterfaces | sort \"{}size\" | attr \"address\" }}}}", "-".repeat(100_001));
         assert_eq!(fill(&many, &machine()).as_deref(), Ok("192.168.0.7"), "each minus turns the order");
+    }
+
+    #[test]
+    fn interface_is_an_exact_name_or_else_a_regular_expression() {
+        let mut machine = machine();
+        for (interface, address) in [("eth10", "10.9.0.1"), ("eth1.5", "10.5.0.1"), ("eth105", "10.6.0.1")] {
+            let (interface, address) = (interface.to_owned(), address.parse().unwrap());
+            machine.push(InterfaceAddress { interface, address, prefix: 20, is_up: true, is_default: false });
+        }
+        for (call, expected) in [
+            ("GetInterfaceIP `eth1`", "192.168.0.7"),
+            ("GetInterfaceIPs `eth1.5`", "10.5.0.1"),
+            ("GetInterfaceIP `lo`", "127.0.0.1"),
+            ("GetInterfaceIP `^eth1`", "10.9.0.1"),
+            ("GetInterfaceIP `eth`", "10.1.0.5"),
+            ("GetInterfaceIP `lo|eth2`", "203.0.113.9"),
+            ("GetInterfaceIPs `^(lo|eth0)$`", "127.0.0.1 10.1.0.5 fe80::1 ::1"),
+            ("or (GetInterfaceIP `*`) GetPrivateIP", "192.168.0.7"),
+        ] {
+            assert_eq!(fill(&format!("{{{{ {call} }}}}"), &machine).as_deref(), Ok(expected), "{call}");
+        }
+        let error = fill("{{ GetInterfaceIP `eth[` }}", &machine).unwrap_err();
+        assert!(error.ends_with("addresses (error parsing regexp: missing closing ]: `[`)"), "{error}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The template interpreter: blocks, variables and values.
 
-use super::functions::call;
+use super::functions::{Machine, call};
 use super::syntax::{BlockKind, Node, Operand, Pipeline};
 use super::{InterfaceAddress, NOTHING};
 
@@ -49,7 +49,7 @@ impl Value {
 
 /// The state of one template evaluation.
 pub(super) struct Runner<'a> {
-    machine: &'a [InterfaceAddress],
+    machine: &'a Machine<'a>,
     /// The variables in scope. A later variable shadows an earlier one of the same name.
     variables: Vec<(String, Value)>,
     output: String,
@@ -57,9 +57,9 @@ pub(super) struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    pub(super) fn new(machine: &'a [InterfaceAddress]) -> Self {
+    pub(super) fn new(machine: &'a Machine<'a>) -> Self {
         // `$` holds the initial value of dot (`.`), which is the list of all addresses.
-        let variables = vec![(String::new(), Value::Addresses(machine.to_vec()))];
+        let variables = vec![(String::new(), Value::Addresses(machine.addresses.to_vec()))];
         Self { machine, variables, output: String::new(), steps: 0 }
     }
 
@@ -67,7 +67,7 @@ impl<'a> Runner<'a> {
     pub(super) fn run(mut self, nodes: &[Node]) -> Result<String, String> {
         for node in nodes {
             let before = self.output.len();
-            self.put(std::slice::from_ref(node), &Value::Addresses(self.machine.to_vec()))?;
+            self.put(std::slice::from_ref(node), &Value::Addresses(self.machine.addresses.to_vec()))?;
             let assigns = matches!(node, Node::Output(pipeline) if !pipeline.variables.is_empty());
             if self.output.len() == before && !assigns {
                 self.output.push_str(NOTHING);
