@@ -19,7 +19,7 @@ use super::authority::validity;
 use super::issued::LeafOnly;
 use super::trust::{self, Trust};
 use super::verifier::Clients;
-use super::{CipherSuites, Error, Files, Issued, MinVersion};
+use super::{CaPathWarning, CipherSuites, Error, Files, Issued, MinVersion};
 
 static NEWEST: [&SupportedProtocolVersion; 1] = [&TLS13];
 
@@ -34,6 +34,7 @@ pub struct Material {
     /// server with this name has endorsed it.
     pub(super) endorser: Option<ServerName<'static>>,
     ca_validity: Option<Validity>,
+    ca_path_warning: Option<CaPathWarning>,
     min_version: MinVersion,
     suites: CipherSuites,
 }
@@ -55,11 +56,20 @@ impl Material {
     /// Fails if a file is unreadable or corrupt, if the key does not match the certificate, or if only one of
     /// `cert_file` and `key_file` is set.
     pub fn load(files: &Files) -> Result<Self, Error> {
-        let Credentials { roots, authorities, identity, .. } = Credentials::load(files)?;
+        let credentials = Credentials::load(files)?;
+        let ca_path_warning = credentials.ca_path_warning();
+        let Credentials { roots, authorities, identity, .. } = credentials;
         let chain = identity.as_ref().map_or(&[][..], |identity| &identity.cert);
         let ranked = authorities.iter().map(|ca| (chain.iter().any(|own| trust::names_issuer(own, ca)), validity(ca)));
         let ca_validity = ranked.max().and_then(|(_, validity)| validity);
-        Ok(Self { roots, identity, ca_validity, min_version: files.min_version, ..Self::default() })
+        Ok(Self { roots, identity, ca_validity, ca_path_warning, min_version: files.min_version, ..Self::default() })
+    }
+
+    /// Returns a warning if `ca_path` is ignored, or has another effect than in Consul.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn ca_path_warning(&self) -> Option<&CaPathWarning> {
+        self.ca_path_warning.as_ref()
     }
 
     /// Returns the validity of the certificate in `cert_file` that expires first.

@@ -28,6 +28,8 @@ pub use authority::Authority;
 pub(crate) use cluster_keys::{ClusterKeys, KEYED};
 pub use issued::Issued;
 pub use key::generate_key;
+#[doc(hidden)]
+pub use lictor_tls::{CaPathWarning, nested_ca_files};
 pub use lictor_tls::{Error, Files, MinVersion, explain};
 pub use material::{Material, unverified};
 pub(crate) use peers::{PeerIdentity, Proof};

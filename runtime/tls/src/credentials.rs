@@ -7,6 +7,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::authorities::{Authorities, CaPathUse, CaPathWarning};
 use crate::{Error, Files, explain, pem, trust, verifier};
 
 /// The contents of [`Files`].
@@ -19,6 +20,7 @@ pub struct Credentials {
     pub authorities: Vec<CertificateDer<'static>>,
     /// The certificate to present, with its key.
     pub identity: Option<Arc<CertifiedKey>>,
+    ca_path: CaPathUse,
 }
 
 impl Credentials {
@@ -27,22 +29,7 @@ impl Credentials {
     /// # Errors
     /// Fails if a file is unusable, or if the certificate and the key do not form a pair.
     pub fn load(files: &Files) -> Result<Self, Error> {
-        let mut trusted = Vec::new();
-        if let Some(file) = &files.ca_file {
-            trusted.push((file, pem::certificates(file)?));
-        }
-        if let Some(directory) = &files.ca_path {
-            trusted.push((directory, pem::certificates_of_directory(directory)?));
-        }
-        let mut roots = RootCertStore::empty();
-        for (path, certificates) in &trusted {
-            for certificate in certificates {
-                let added = roots.add(certificate.clone());
-                added.map_err(|error| {
-                    pem::content(path, format!("one of the CA certificates cannot be used: {error}"))
-                })?;
-            }
-        }
+        let trusted = Authorities::load(files)?;
         let identity = match (&files.cert_file, &files.key_file) {
             (None, None) => None,
             (Some(certificate), Some(key)) => {
@@ -68,8 +55,18 @@ impl Credentials {
                 return Err(Error::Incomplete("a key file is set, but its certificate file is not".to_owned()));
             }
         };
-        let roots = (!trusted.is_empty()).then(|| Arc::new(roots));
-        Ok(Self { roots, identity, authorities: trusted.into_iter().flat_map(|(_, found)| found).collect() })
+        Ok(match trusted {
+            Some(Authorities { roots, certificates, ca_path }) => {
+                Self { roots: Some(Arc::new(roots)), authorities: certificates, identity, ca_path }
+            }
+            None => Self { roots: None, authorities: Vec::new(), identity, ca_path: CaPathUse::Plain },
+        })
+    }
+
+    /// Returns a warning if `ca_path` is ignored, or has another effect than in Consul. May read its subdirectories.
+    #[must_use]
+    pub fn ca_path_warning(&self) -> Option<CaPathWarning> {
+        self.ca_path.warning(self.roots.as_deref()?)
     }
 
     /// Builds a client configuration. If no CAs are configured, a client that `verifies` trusts the system's CAs.

@@ -3,6 +3,7 @@
 //! Applications use this crate through `lictor-client` or `lictor-runtime`. Only the items that those crates re-export
 //! are stable.
 
+mod authorities;
 mod credentials;
 mod error;
 pub mod pem;
@@ -12,6 +13,7 @@ mod whole_file;
 
 use std::path::PathBuf;
 
+pub use authorities::{CaPathWarning, nested_ca_files};
 pub use credentials::{Credentials, provider, system_roots};
 pub use error::{Error, describe, explain, is_certificate_refused, tls_cause};
 pub use whole_file::{read_all, read_file};
@@ -21,7 +23,8 @@ pub use whole_file::{read_all, read_file};
 pub struct Files {
     /// A file of trusted CA certificates.
     pub ca_file: Option<PathBuf>,
-    /// A directory that contains files of trusted CA certificates.
+    /// A directory that contains files of trusted CA certificates. Without `ca_file`, it may also be a file, and its
+    /// subdirectories are read if its top level has no certificate. Beside `ca_file`, it is ignored if it is unusable.
     pub ca_path: Option<PathBuf>,
     /// The file with the certificate to present, followed by any intermediate certificates.
     pub cert_file: Option<PathBuf>,

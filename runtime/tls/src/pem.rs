@@ -1,8 +1,7 @@
 //! Reads certificates and keys from PEM files. Tolerates a byte order mark, Windows line endings, indentation and text
 //! between the blocks.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -19,7 +18,7 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 ///
 /// Fails if the file is unreadable or corrupt, or contains no certificate.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = certificates_in(path, &read(path)?)?;
+    let found = any_certificates(path)?;
     match found.is_empty() {
         true => Err(content(path, "the file contains no certificate in PEM format")),
         false => Ok(found),
@@ -45,27 +44,9 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     })
 }
 
-/// Reads the certificates from all files in a directory. Files without certificates are ignored.
-pub(super) fn certificates_of_directory(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let unreadable = |source| Error::Read { path: path.to_owned(), source };
-    let mut files = Vec::new();
-    for entry in fs::read_dir(path).map_err(unreadable)? {
-        files.push(entry.map_err(unreadable)?.path());
-    }
-    files.retain(|file: &PathBuf| file.is_file());
-    files.sort();
-    let mut found = Vec::new();
-    for file in files {
-        found.extend(certificates_in(&file, &read(&file)?)?);
-    }
-    match found.is_empty() {
-        true => Err(content(path, "the files in this directory contain no certificate")),
-        false => Ok(found),
-    }
-}
-
-fn certificates_in(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|error| damaged(path, &error))
+/// Reads all certificates from a file, which need not contain any.
+pub(crate) fn any_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<_, _>>().map_err(|error| damaged(path, &error))
 }
 
 /// Reads a file, removes any byte order mark and trims each line. Trimming is needed because the parser recognizes a
@@ -94,6 +75,8 @@ fn damaged(path: &Path, error: &pem::Error) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn file(content: &[u8]) -> tempfile::NamedTempFile {
@@ -138,17 +121,5 @@ mod tests {
         for (error, why) in cases {
             assert!(error.to_string().contains(why) && error.to_string().contains('/'), "{error}");
         }
-    }
-
-    #[test]
-    fn directory_may_hold_other_files() {
-        let directory = tempfile::tempdir().unwrap();
-        assert!(certificates_of_directory(directory.path()).unwrap_err().to_string().contains("no certificate"));
-        for name in ["a.pem", "b.crt"] {
-            fs::write(directory.path().join(name), certificate().0).unwrap();
-        }
-        fs::write(directory.path().join("README"), "the authorities that we trust").unwrap();
-        fs::create_dir(directory.path().join("old")).unwrap();
-        assert_eq!(certificates_of_directory(directory.path()).unwrap().len(), 2);
     }
 }

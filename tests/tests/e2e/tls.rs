@@ -1,5 +1,7 @@
 //! Tests of certificate creation with `lictor tls`, the API over HTTPS and Unix sockets, and mutual TLS between agents.
 
+mod authorities;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use lictor_core::status::Inspection;
 use lictor_http::listener::Handshake;
-use lictor_runtime::tls::{Acceptor, Authority, Files, Issued, Material, PeerTls, Policy};
+use lictor_runtime::tls::{Acceptor, Authority, CaPathWarning, Files, Issued, Material, PeerTls, Policy};
 use tracing::warn;
 
 use crate::plan::Plan;
@@ -23,16 +23,20 @@ pub(crate) struct Certificates {
     pub(crate) issued: Option<Arc<Issued>>,
     /// The validity periods of the loaded files.
     periods: Arc<Mutex<Inspection>>,
+    /// The warnings about `ca_path` of the loaded files.
+    ca_path_warnings: Arc<Mutex<Vec<CaPathWarning>>>,
 }
 
 impl Certificates {
     /// Loads the certificates that the plan names, and checks that they satisfy the plan's settings.
     pub(crate) fn load(plan: &Plan) -> Result<Self, String> {
-        Self::load_reporting(plan, &mut log_warning)
+        let certificates = Self::load_reporting(plan, &mut log_warning)?;
+        certificates.notes().iter().for_each(log_warning);
+        Ok(certificates)
     }
 
-    /// Loads and checks the certificates like [`load`](Self::load), but passes warnings to `report` instead of logging
-    /// them.
+    /// Loads and checks the certificates like [`load`](Self::load), but logs nothing. Passes the warnings that predict
+    /// wrongly refused or admitted peers to `report`. [`notes`](Self::notes) returns the other warnings.
     pub(crate) fn load_reporting(plan: &Plan, report: &mut dyn FnMut(String)) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let issued = plan.tls.requested_names.clone().map(Issued::new);
@@ -49,7 +53,27 @@ impl Certificates {
             https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
             issued,
             periods: Arc::new(Mutex::new(periods(&material, &https_material))),
+            ca_path_warnings: Arc::new(Mutex::new(ca_path_warnings(&material, &https_material))),
         })
+    }
+
+    /// Returns the warnings about a `ca_path` that is ignored, as it is by Consul.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let warnings = self.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warnings.iter().filter(|warning| !warning.differs_from_consul()).map(ToString::to_string).collect()
+    }
+
+    /// Fails if damage to `ca_path` would remove CAs that the agent trusts now. Deleting a CA's file is not damage.
+    fn check_ca_path(&self, new: &[CaPathWarning]) -> Result<(), String> {
+        let old = self.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        for warning in new {
+            if let CaPathWarning::Damaged { ca_path: damaged, cause } = warning
+                && old.iter().any(|old| matches!(old, CaPathWarning::Widens { ca_path, .. } if ca_path == damaged))
+            {
+                return Err(cause.to_string());
+            }
+        }
+        Ok(())
     }
 
     /// Returns the current state of the certificates.
@@ -88,13 +112,17 @@ impl Certificates {
             return Err(format!("auto_encrypt.tls cannot be {change} by a reload: restart the agent"));
         }
         let (material, https_material) = load(&plan.tls, self.https.is_some(), self.issued.as_ref(), &mut log_warning)?;
+        let warnings = ca_path_warnings(&material, &https_material);
+        self.check_ca_path(&warnings)?;
         let https = self.https.clone().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
         let peers = self.peers.as_ref().map(|peers| peers.prepare(&plan.tls.policy, &material));
         let replace_peers = peers.transpose().map_err(|error| error.to_string())?;
-        let shown = Arc::clone(&self.periods);
+        let current = self.clone();
         Ok(move || {
-            *shown.lock().unwrap_or_else(PoisonError::into_inner) = periods(&material, &https_material);
+            *current.periods.lock().unwrap_or_else(PoisonError::into_inner) = periods(&material, &https_material);
+            *current.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
+            current.notes().iter().for_each(log_warning);
             if let Some(replace) = replace_peers {
                 replace();
             }
@@ -124,6 +152,14 @@ fn periods(material: &Material, https_material: &Material) -> Inspection {
     inspection
 }
 
+/// Returns the distinct warnings about `ca_path`.
+fn ca_path_warnings(material: &Material, https_material: &Material) -> Vec<CaPathWarning> {
+    let mut warnings: Vec<_> =
+        [material, https_material].into_iter().filter_map(Material::ca_path_warning).cloned().collect();
+    warnings.dedup_by_key(|warning| warning.to_string());
+    warnings
+}
+
 fn log_warning(warning: impl std::fmt::Display) {
     warn!("agent: {warning}");
 }
@@ -147,6 +183,11 @@ fn load(
     let complete = |material: Material, suites| material.with_cipher_suites(suites).with_issued(issued.cloned());
     let (material, https_material) =
         (complete(material, suites.clone()), complete(https_material, https_suites.clone()));
+    for warning in ca_path_warnings(&material, &https_material) {
+        if warning.differs_from_consul() {
+            report(warning.to_string());
+        }
+    }
     if let Some(why) = material.cipher_suite_warning() {
         report(format!("TLS between agents: {why}"));
     }

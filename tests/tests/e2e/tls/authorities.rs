@@ -1,0 +1,81 @@
+//! Tests which CAs an agent and a command trust, given `ca_file` and `ca_path`.
+
+use std::fs;
+use std::path::Path;
+
+use lictor_tests::{Agent, until};
+use serde_json::json;
+
+use super::{Authority, https_port, lictor, told};
+
+const CA: &str = "consul-agent-ca.pem";
+
+/// Creates a CA with a server's and a user's certificate.
+fn authority() -> Authority {
+    let authority = Authority::new();
+    authority.run(&["cert", "create", "-server"]);
+    authority.run(&["cert", "create", "-cli"]);
+    authority
+}
+
+fn copy_ca(authority: &Authority, to: &Path) {
+    fs::create_dir_all(to.parent().unwrap()).unwrap();
+    fs::copy(authority.path(CA), to).unwrap();
+}
+
+/// Returns whether a command succeeds that presents the certificate of `user`, and has the `variables`.
+fn succeeds(agent: &Agent, user: &Authority, variables: &[(&str, String)]) -> bool {
+    let mut command = lictor(&format!("https://127.0.0.1:{}", https_port(agent)), &["members"]);
+    command.env("CONSUL_CLIENT_CERT", user.path("dc1-cli-consul-0.pem"));
+    command.env("CONSUL_CLIENT_KEY", user.path("dc1-cli-consul-0-key.pem"));
+    command.envs(variables.iter().cloned()).output().unwrap().status.success()
+}
+
+#[test]
+fn ca_path_beside_ca_file_warns_and_survives_damage_but_not_deletion() {
+    let (own, other) = (authority(), authority());
+    copy_ca(&other, &own.path("cas/other.pem"));
+    let https = json!({ "ca_path": own.text("cas"), "verify_incoming": true });
+    let settings = json!({ "bind_addr": "127.0.0.1", "ports": { "https": 0 }, "tls": { "https": https } });
+    let config = own.config("agent.json", "dc1-server-consul-0", &settings);
+    let agent = Agent::start(&["-dev", &config]);
+    let admits = |user| succeeds(&agent, user, &[("CONSUL_CACERT", own.text(CA))]);
+    let reload = || agent.ask("PUT", "/v1/agent/reload", b"");
+
+    let warning = format!("ca_path {} adds CAs that are not in ca_file", own.text("cas"));
+    until(&warning, || agent.output().contains(&warning).then_some(()));
+    let validated = lictor("", &["validate", &own.text("agent.json")]).output().unwrap();
+    assert!(validated.status.success() && told(&validated).contains(&warning), "{validated:?}");
+    assert!(admits(&own) && admits(&other));
+
+    fs::write(own.path("cas/cut.pem"), "-----BEGIN CERTIFICATE-----\n").unwrap();
+    assert!(reload().text().contains("cut.pem: the file is incomplete"));
+    assert!(admits(&other));
+
+    fs::remove_dir_all(own.path("cas")).unwrap();
+    assert_eq!(reload().status, 200);
+    until("the warning", || agent.output().contains("ca_path is ignored").then_some(()));
+    assert!(admits(&own) && !admits(&other));
+}
+
+#[test]
+fn agent_and_commands_accept_files_and_subdirectories_as_ca_path() {
+    let (own, other) = (authority(), authority());
+    copy_ca(&own, &own.path("cas/root/own.pem"));
+    let settings =
+        json!({ "ca_file": "", "ca_path": own.text("cas"), "ports": { "https": 0 }, "verify_incoming": true });
+    let agent = Agent::start(&["-dev", &own.config("agent.json", "dc1-server-consul-0", &settings)]);
+
+    for ca_path in [CA, "cas"] {
+        let ca_path = ("CONSUL_CAPATH", own.text(ca_path));
+        assert!(succeeds(&agent, &own, std::slice::from_ref(&ca_path)), "{ca_path:?}");
+        assert!(!succeeds(&agent, &own, &[("CONSUL_CACERT", other.text(CA)), ca_path]));
+    }
+    let trusting = [("CONSUL_CACERT", own.text(CA)), ("CONSUL_CAPATH", own.text("absent"))];
+    assert!(succeeds(&agent, &own, &trusting) && !succeeds(&agent, &other, &trusting));
+
+    copy_ca(&other, &own.path("cas/other.pem"));
+    assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
+    until("the warning", || agent.output().contains("skips those in its subdirectories").then_some(()));
+    assert!(succeeds(&agent, &other, &trusting) && !succeeds(&agent, &own, &trusting));
+}
