@@ -110,6 +110,16 @@ fn tls_commands_accept_consul_options() {
     assert!(!tls("cert create -server -node=*").0);
     assert!(tls("cert create -server -node=n1").0);
     assert!(contains("dc1-server-consul-0.pem", "n1.server.dc1.consul"));
+
+    assert!(tls("cert create -client -additional-dnsname=*.a.test -additional-ipaddress=10.0.0.1").0);
+    for (options, names) in [
+        ("-additional-dnsname=ui.consul -additional-dnsname=ba.test", "forbid \"ba.test\", so"),
+        ("-domain=other -ca=consul-agent-ca.pem -key=consul-agent-ca-key.pem", "forbid \"cli.dc1.other\", so"),
+    ] {
+        let (is_created, output) = tls(&format!("cert create -cli {options}"));
+        assert!(!is_created && output.contains(names), "{output}");
+    }
+    assert!(!directory.path().join("dc1-cli-consul-0.pem").exists());
 }
 
 /// Starts a server that answers every request with `status` and a reason, and returns its address.

@@ -3,9 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
+use lictor_runtime::tls::rustls::pki_types::CertificateDer;
 use lictor_runtime::tls::rustls::server::ParsedCertificate;
 use lictor_runtime::tls::{self, Signer};
-use rcgen::{ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, SanType};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 
 use super::{dns_name, files, parameters};
 use crate::error::CommandError;
@@ -101,27 +102,27 @@ pub(super) fn create(args: &Args) -> Result<(), CommandError> {
     }
     let (ca, ca_key) = files::authority(&args.domain);
     let (ca, ca_key) = (args.ca.clone().unwrap_or(ca.into()), args.key.clone().unwrap_or(ca_key.into()));
-    let issuer = issuer(&ca, &ca_key).map_err(CommandError)?;
+    let authorities = tls::certificates(&ca).map_err(|error| CommandError(error.to_string()))?;
+    let issuer = issuer(&ca, &authorities[0], &ca_key).map_err(CommandError)?;
     say!("==> Using {} and {}", ca.display(), ca_key.display());
-    let (certificate, key) = make(args, role, &issuer).map_err(CommandError)?;
+    let (certificate, key) = make(args, role, &issuer, &authorities).map_err(CommandError)?;
     let prefix = format!("{}-{}-{}", args.dc, role.name(), args.domain);
     let (certificate, key) = files::write_numbered(&prefix, &certificate, &key).map_err(CommandError)?;
     say!("==> Saved {certificate}\n==> Saved {key}");
     Ok(())
 }
 
-/// Loads a CA's certificate and key. Checks that the key matches the certificate, and that the CA is allowed to sign
-/// certificates.
-fn issuer(ca: &Path, key: &Path) -> Result<Issuer<'static, Signer>, String> {
-    let certificates = tls::certificates(ca).map_err(|error| error.to_string())?;
+/// Loads the key of the CA whose `certificate` is in the file `ca`. Checks that the key matches the certificate, and that
+/// the CA is allowed to sign certificates.
+fn issuer(ca: &Path, certificate: &CertificateDer<'_>, key: &Path) -> Result<Issuer<'static, Signer>, String> {
     let private_key = tls::private_key(key).map_err(|error| error.to_string())?;
     let signer = Signer::new(private_key).map_err(|why| format!("{}: {why}", key.display()))?;
     let unusable = |why: String| format!("{}: the CA certificate cannot be used: {why}", ca.display());
-    let parsed = ParsedCertificate::try_from(&certificates[0]).map_err(|error| unusable(error.to_string()))?;
+    let parsed = ParsedCertificate::try_from(certificate).map_err(|error| unusable(error.to_string()))?;
     if *parsed.subject_public_key_info() != *signer.public_key() {
         return Err(format!("{}: the key does not match the certificate in {}", key.display(), ca.display()));
     }
-    let issuer = Issuer::from_ca_cert_der(&certificates[0], signer).map_err(|error| unusable(error.to_string()))?;
+    let issuer = Issuer::from_ca_cert_der(certificate, signer).map_err(|error| unusable(error.to_string()))?;
     // A certificate that lists no key usages is unrestricted.
     match issuer.key_usages().is_empty() || issuer.key_usages().contains(&KeyUsagePurpose::KeyCertSign) {
         true => Ok(issuer),
@@ -132,8 +133,14 @@ fn issuer(ca: &Path, key: &Path) -> Result<Issuer<'static, Signer>, String> {
     }
 }
 
-/// Generates a certificate and returns it with its key, both in PEM format.
-fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String, String), String> {
+/// Generates a certificate and returns it with its key, both in PEM format. `authorities` holds the certificates of
+/// the issuer's file.
+fn make(
+    args: &Args,
+    role: Role,
+    issuer: &Issuer<'_, Signer>,
+    authorities: &[CertificateDer<'_>],
+) -> Result<(String, String), String> {
     let failed = |error: rcgen::Error| format!("cannot create the certificate: {error}");
     let server_name = format!("server.{}.{}", args.dc, args.domain);
     if role != Role::Server && args.additional_dnsname.iter().any(|name| name.eq_ignore_ascii_case(&server_name)) {
@@ -168,5 +175,41 @@ fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String,
     parameters.use_authority_key_identifier_extension = true;
     let key = lictor_runtime::tls::generate_key().map_err(failed)?;
     let certificate = parameters.signed_by(&key, issuer).map_err(failed)?;
+    if !tls::satisfies_name_constraints(certificate.der(), authorities) {
+        return Err(explain_constraints(&parameters, &key, issuer, authorities));
+    }
     Ok((certificate.pem(), key.serialize_pem()))
+}
+
+/// Returns the error for a certificate that violates name constraints. The verifier does not say which name is at fault,
+/// so this function tries each name alone.
+fn explain_constraints(
+    parameters: &CertificateParams,
+    key: &KeyPair,
+    issuer: &Issuer<'_, Signer>,
+    authorities: &[CertificateDer<'_>],
+) -> String {
+    let is_forbidden = |names: Vec<SanType>| {
+        let mut trial = parameters.clone();
+        trial.subject_alt_names = names;
+        trial.signed_by(key, issuer).is_ok_and(|trial| !tls::satisfies_name_constraints(trial.der(), authorities))
+    };
+    let forbidden = parameters.subject_alt_names.iter().filter(|name| is_forbidden(vec![(*name).clone()]));
+    let names: Vec<String> = forbidden
+        .filter_map(|name| match name {
+            SanType::DnsName(name) => Some(format!("{:?}", name.as_str())),
+            SanType::IpAddress(address) => Some(address.to_string()),
+            _ => None,
+        })
+        .collect();
+    if names.is_empty() || is_forbidden(Vec::new()) {
+        return "Lictor cannot verify the CA's name constraints, so agents would reject the certificate: use a CA that \
+                constrains only DNS names and IP addresses"
+            .to_owned();
+    }
+    format!(
+        "the CA's name constraints forbid {}, so agents would reject the certificate: request only permitted names, or \
+         use another CA",
+        names.join(", ")
+    )
 }

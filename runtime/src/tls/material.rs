@@ -140,6 +140,9 @@ impl Material {
                  P-384, or RSA with at least 2,048 bits"
                     .to_owned(),
             ),
+            Err(rustls::Error::InvalidCertificate(why)) if trust::is_name_forbidden(&why) => {
+                super::explain(&rustls::Error::InvalidCertificate(why))
+            }
             // Do not warn about a self-signed certificate, because peers may trust it directly.
             Err(error) if !trust::is_self_signed(certificate) => trust::unusable(&error, certificate),
             _ => None,

@@ -37,6 +37,8 @@ pub use peers::{PeerTls, Policy};
 pub use pem::{certificates, private_key};
 pub(crate) use rejections::Rejected;
 pub use signer::Signer;
+#[doc(hidden)]
+pub use signer::satisfies_name_constraints;
 pub use suites::CipherSuites;
 pub use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 

@@ -8,7 +8,7 @@ use rcgen::{
     SigningKey,
 };
 use rustls::SignatureScheme;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The signature algorithms that a CA key may use.
 const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
@@ -74,4 +74,11 @@ impl SigningKey for Signer {
         let signer = self.key.choose_scheme(&[self.scheme]).ok_or(rcgen::Error::RemoteKeyError)?;
         signer.sign(message).map_err(|_| rcgen::Error::RemoteKeyError)
     }
+}
+
+/// Returns whether a new certificate satisfies the name constraints of the first of `authorities`, which has signed it,
+/// and of that CA's ancestors among them.
+#[must_use]
+pub fn satisfies_name_constraints(certificate: &CertificateDer<'_>, authorities: &[CertificateDer<'_>]) -> bool {
+    lictor_tls::trust::satisfies_name_constraints(certificate, authorities, &lictor_tls::provider())
 }

@@ -327,3 +327,42 @@ async fn issued_certificate_needs_a_current_endorsement_by_a_local_server() {
         assert!(theirs.contains(why) && ours.contains(why), "{theirs}; {ours}");
     }
 }
+
+#[test]
+fn name_constraints_of_the_issuer_and_its_ancestors_apply() {
+    let authority = |name: &str, domain: Option<&str>| {
+        let mut parameters = CertificateParams::default();
+        parameters.distinguished_name.push(DnType::CommonName, name);
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        parameters.name_constraints = domain.map(|domain| rcgen::NameConstraints {
+            permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName(domain.to_owned())],
+            excluded_subtrees: Vec::new(),
+        });
+        parameters
+    };
+    let key = || generate_key().unwrap();
+    let root = CertifiedIssuer::self_signed(authority("root", Some("consul")), key()).unwrap();
+    let unrelated = CertifiedIssuer::self_signed(authority("unrelated", Some("other")), key()).unwrap();
+    let issuer = CertifiedIssuer::signed_by(authority("issuer", None), key(), &root).unwrap();
+    let authorities = [&issuer, &unrelated, &root].map(|ca| ca.der().clone());
+
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: String| {
+        std::fs::write(directory.path().join(name), text).unwrap();
+        Some(directory.path().join(name))
+    };
+    for (name, is_permitted) in [("server.dc1.consul", true), ("ui.other", false)] {
+        let key = key();
+        let leaf = CertificateParams::new([name.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
+        assert_eq!(satisfies_name_constraints(leaf.der(), &authorities), is_permitted, "{name}");
+
+        let files = Files {
+            ca_file: write("ca.pem", root.pem()),
+            cert_file: write("chain.pem", leaf.pem() + &issuer.pem()),
+            key_file: write("key.pem", key.serialize_pem()),
+            ..Files::default()
+        };
+        let warning = Material::load(&files).unwrap().warning();
+        assert_eq!(warning.map(|why| why.contains("name constraints")), (!is_permitted).then_some(true), "{name}");
+    }
+}

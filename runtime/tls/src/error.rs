@@ -100,6 +100,9 @@ fn describe_certificate(error: &CertificateError) -> String {
             let names = if presented.is_empty() { "no name".to_owned() } else { presented.join(", ") };
             format!("the certificate is valid for {}, not for {}", plain_names(&names), expected.to_str())
         }
+        other if super::trust::is_name_forbidden(other) => {
+            "the certificate has a name that the name constraints of its CA forbid".to_owned()
+        }
         other => super::trust::description(other).unwrap_or_else(|| format!("the certificate is invalid: {other}")),
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, OtherError, RootCertStore};
 use webpki::{ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext};
@@ -148,6 +148,35 @@ pub fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) -> Opti
          -key=<CA key>`, adding -server for a server, -client for a client agent, or -cli for an API client. A service \
          that a health check calls needs a certificate from its own CA instead, or TLSSkipVerify on the check"
     ))
+}
+
+/// Returns whether a client certificate satisfies the name constraints of its CAs. `authorities` begins with the issuer.
+/// Of the remaining certificates, only the issuer's ancestors count. Faults other than constraints are ignored.
+#[must_use]
+pub fn satisfies_name_constraints(
+    certificate: &CertificateDer<'_>,
+    authorities: &[CertificateDer<'_>],
+    provider: &CryptoProvider,
+) -> bool {
+    let issuer = authorities.first().and_then(|issuer| webpki::anchor_from_trusted_cert(issuer).ok());
+    let (Some(issuer), Ok(certificate)) = (issuer, webpki::EndEntityCert::try_from(certificate)) else { return true };
+    let algorithms = provider.signature_verification_algorithms.all;
+    let is_valid = |name_constraints| {
+        let roots = [TrustAnchor { name_constraints, ..issuer.clone() }];
+        certificate.verify_for_usage(algorithms, &roots, &[], UnixTime::now(), Purpose::Client, None, None).is_ok()
+    };
+
+    let parent = |child: &CertificateDer<'_>| authorities.iter().find(|parent| names_issuer(child, parent));
+    let chain = std::iter::successors(authorities.first(), |ca| parent(ca).filter(|_| !is_self_signed(ca)));
+    // CAs that have signed each other form a cycle.
+    let mut anchors = chain.take(authorities.len()).filter_map(|ca| webpki::anchor_from_trusted_cert(ca).ok());
+    !is_valid(None) || anchors.all(|ca| is_valid(ca.name_constraints))
+}
+
+/// Returns whether `error` means that a certificate has a name that its CA may not sign.
+pub fn is_name_forbidden(error: &CertificateError) -> bool {
+    let CertificateError::Other(other) = error else { return false };
+    other.0.downcast_ref() == Some(&webpki::Error::NameConstraintViolation)
 }
 
 /// Returns whether a certificate's subject and issuer are equal. Does not verify the signature.
