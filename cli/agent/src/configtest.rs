@@ -30,7 +30,7 @@ pub fn engine_config(paths: &[PathBuf], format: &str) -> Result<Config, String> 
     load(paths, format).map(|loaded| loaded.plan.core)
 }
 
-/// Returns those warnings of [`validate`] that predict failed TLS connections.
+/// Returns those warnings of [`validate`] that predict failed TLS connections, or other trusted CAs than Consul's.
 ///
 /// # Errors
 ///
@@ -151,8 +151,10 @@ fn load(paths: &[PathBuf], format: &str) -> Result<Loaded, String> {
     }
 
     let mut certificate_faults = Vec::new();
-    let inspection = Certificates::load_reporting(&plan, &mut |warning| certificate_faults.push(warning))?.inspect();
-    let mut warnings = [files.warnings, plan.warnings.clone(), certificate_faults.clone()].concat();
+    let certificates = Certificates::load_reporting(&plan, &mut |warning| certificate_faults.push(warning))?;
+    let inspection = certificates.inspect();
+    let mut warnings =
+        [files.warnings, plan.warnings.clone(), certificate_faults.clone(), certificates.notes()].concat();
     warnings.extend(inspection.conditions().iter().map(|it| it.describe("this agent", inspection.time_of_day)));
     Ok(Loaded { plan, cannot_start, warnings, certificate_faults })
 }

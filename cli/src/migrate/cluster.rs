@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::report::Report;
-use super::settings;
+use super::{authorities, settings};
 use crate::client::{Client, Error};
 
 /// The records that Consul creates by itself. Their loss affects no application.
@@ -62,6 +62,7 @@ pub(super) fn examine(client: &Client, agent: &Value) -> Report {
     report.node = text(&config["NodeName"]).into();
     report.datacenter = client.datacenter().unwrap_or(text(&config["Datacenter"])).into();
     settings::examine(&agent["DebugConfig"], &mut report);
+    authorities::examine(&agent["DebugConfig"], &mut report);
     let mut results = vec![("service", services(client, &mut report))];
     results.push(("check", catalog_checks(client, &mut report)));
     results.extend(OPTIONAL_LISTS.map(|list| (list.0, optional_list(client, list, &mut report))));

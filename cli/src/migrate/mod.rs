@@ -1,5 +1,6 @@
 //! `lictor migrate`: prepares the migration of a Consul cluster.
 
+mod authorities;
 mod cluster;
 mod differences;
 mod placement;

@@ -7,6 +7,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use lictor_runtime::tls::nested_ca_files;
+
 use crate::plan::tls::Tls;
 use crate::settings::files::{self, Format};
 
@@ -21,6 +23,8 @@ pub(crate) struct Sources {
     format: Option<Format>,
     /// The files and directories of certificates and keys.
     certificates: Vec<PathBuf>,
+    /// Each `ca_path` whose subdirectories may be read, because it has no `ca_file` beside it.
+    ca_trees: Vec<PathBuf>,
     stamps: Vec<(PathBuf, Stamp)>,
 }
 
@@ -35,8 +39,16 @@ impl Sources {
         let named =
             [&tls.files, &tls.https_files].map(|set| [&set.ca_file, &set.ca_path, &set.cert_file, &set.key_file]);
         self.certificates = named.into_iter().flatten().flatten().cloned().collect();
-        self.stamps.extend(self.certificates.iter().flat_map(|path| with_entries(path)).map(stamped));
+        let without_ca_file = [&tls.files, &tls.https_files].into_iter().filter(|set| set.ca_file.is_none());
+        self.ca_trees = without_ca_file.filter_map(|set| set.ca_path.clone()).collect();
+        self.ca_trees.dedup();
+        self.stamps.extend(self.certificate_files().into_iter().map(stamped));
         self
+    }
+
+    fn certificate_files(&self) -> Vec<PathBuf> {
+        let nested = self.ca_trees.iter().flat_map(|path| nested_ca_files(path));
+        self.certificates.iter().flat_map(|path| with_entries(path)).chain(nested).collect()
     }
 
     /// Rereads the metadata of the watched files, and returns an updated copy of `self`. May block on the file system.
@@ -44,7 +56,7 @@ impl Sources {
         // Watch only the files that the agent reads, because its log or PID file may be in the same directory.
         let listed = |path: &PathBuf| files::list_files(path, self.format, &mut Vec::new()).unwrap_or_default();
         let configuration = self.configuration.iter().flat_map(listed);
-        let certificates = self.certificates.iter().flat_map(|path| with_entries(path));
+        let certificates = self.certificate_files();
         Self { stamps: configuration.chain(certificates).map(stamped).collect(), ..self.clone() }
     }
 }
@@ -95,6 +107,23 @@ impl ChangeDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn subdirectories_of_ca_path_are_watched_if_they_are_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let nested = directory.path().join("a/b/ca.pem");
+        fs::create_dir_all(nested.parent().unwrap()).unwrap();
+        for ca_file in [None, Some(directory.path().join("absent.pem"))] {
+            let mut tls = Tls::default();
+            tls.https_files.ca_path = Some(directory.path().to_owned());
+            tls.https_files.ca_file.clone_from(&ca_file);
+            fs::write(&nested, "old").unwrap();
+            let sources = Sources::default().with_certificates(&tls);
+            assert_eq!(sources.current(), sources);
+            fs::write(&nested, "newer").unwrap();
+            assert_eq!(sources.current() != sources, ca_file.is_none());
+        }
+    }
 
     #[test]
     fn each_stable_change_causes_one_reload() {

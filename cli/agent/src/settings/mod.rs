@@ -399,7 +399,8 @@ settings! {
     "Certificates (TLS)" {
         /// File with the certificate of the certificate authority (CA) that signed the agents' certificates.
         ca_file | "tls.defaults.ca_file": String, on reload;
-        /// Directory with the certificates of several trusted CAs.
+        /// Directory with the certificates of several trusted CAs. Without `ca_file`, it may also be a file. See
+        /// [which CAs are trusted](#trusted-cas).
         ca_path | "tls.defaults.ca_path": String, on reload;
         /// File with this agent's certificate, followed by any intermediate certificates.
         cert_file | "tls.defaults.cert_file": String, on reload;
