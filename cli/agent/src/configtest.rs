@@ -8,6 +8,7 @@ use lictor_runtime::dns::Soa;
 
 use crate::plan::{Address, Plan, Ports};
 use crate::running::Certificates;
+use crate::settings::Secrets;
 use crate::settings::files::{self, Format};
 use crate::settings::{Ambiguity, find_ambiguities};
 
@@ -134,8 +135,8 @@ struct Loaded {
 }
 
 fn load(paths: &[PathBuf], format: &str) -> Result<Loaded, String> {
-    let files = files::read(paths, Format::parse(format)?)?;
-    let mut config = files.config;
+    let mut files = files::read(paths, Format::parse(format)?)?;
+    let mut config = files.config.overlaid(Secrets::from_environment().read(&mut files.warnings)?);
     // The data directory may be given on the command line instead.
     config.data_dir.get_or_insert_with(|| ".".to_owned());
     let mut cannot_start = None;

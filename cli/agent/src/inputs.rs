@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use crate::plan::Plan;
 use crate::plan::sources::Sources;
-use crate::settings::PartialConfig;
 use crate::settings::files::{self, Format};
+use crate::settings::{PartialConfig, Secrets};
 
 /// The sources of the settings, in order of increasing precedence.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +16,8 @@ pub(crate) struct Inputs {
     pub(crate) files: Vec<PathBuf>,
     /// The value of `-config-format`.
     pub(crate) format: String,
+    /// The secrets from the environment.
+    pub(crate) secrets: Secrets,
     /// The settings from command-line options.
     pub(crate) options: PartialConfig,
     /// HCL fragments.
@@ -27,8 +29,9 @@ impl Inputs {
     /// block.
     pub(crate) fn plan(&self) -> Result<Plan, String> {
         let format = Format::parse(&self.format)?;
-        let sources = Sources::of(&self.files, format);
-        let files = files::read(&self.files, format)?;
+        let sources = Sources::of(&self.files, format).with_secrets(self.secrets.files());
+        let mut files = files::read(&self.files, format)?;
+        files.config = files.config.overlaid(self.secrets.read(&mut files.warnings)?);
         let fragments = files::read_hcl_fragments(&self.hcl)?;
         let mut plan = Plan::of(self.merged(files.config, fragments.config))?;
         plan.sources = sources.with_certificates(&plan.tls);

@@ -6,7 +6,7 @@ use clap::ArgAction;
 
 use crate::auto_ports;
 use crate::inputs::Inputs;
-use crate::settings::PartialConfig;
+use crate::settings::{PartialConfig, Secrets};
 
 /// Runs a Lictor agent
 #[derive(Debug, clap::Args)]
@@ -61,10 +61,10 @@ impl Args {
         (!self.dc.is_empty()).then_some("the 'dc' flag has been deprecated. Use 'datacenter' instead")
     }
 
-    pub(super) fn into_inputs(self) -> Inputs {
+    pub(super) fn into_inputs(self, secrets: Secrets) -> Inputs {
         let options = self.partial_config();
         let defaults = if self.ports.is_some() { auto_ports::defaults() } else { PartialConfig::default() };
-        Inputs { defaults, files: self.config_file, format: self.config_format, options, hcl: self.hcl }
+        Inputs { defaults, files: self.config_file, format: self.config_format, secrets, options, hcl: self.hcl }
     }
 }
 

@@ -39,6 +39,7 @@ use crate::notify::{self, State};
 use crate::pid_file;
 use crate::plan::Plan;
 use crate::running::{CLEANUP_TIMEOUT, Process, Running};
+use crate::settings::Secrets;
 pub use crate::settings::{ignored_options, with_ignored_options};
 use crate::socket_store::{self, Inherited};
 use crate::support::line::one_line;
@@ -91,7 +92,8 @@ struct Startup {
 ///
 /// `ignored` is the result of [`ignored_options`]. `release_memory` is called every second, and should make the
 /// program's allocator return unused memory to the system. The calling program must also be able to run as a [`Guard`]
-/// process. Call this function before starting a thread, because it removes systemd's variables from the environment.
+/// process. Call this function before starting a thread, because it removes systemd's variables and the secrets
+/// from the environment.
 #[must_use]
 pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCode {
     if init::is_pid_one() {
@@ -127,7 +129,7 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<(ExitRe
     let inherited = Inherited::from_environment();
     let stop_status = stop_status::take_from_environment();
     let (has_auto_ports, ready_file) = (args.ports.is_some(), args.ready_file.clone());
-    let (deprecation, mut inputs) = (args.deprecation(), args.into_inputs());
+    let (deprecation, mut inputs) = (args.deprecation(), args.into_inputs(take_secrets()));
     let mut plan = inputs.plan().inspect_err(|_| {
         if inputs.wants_json_log() {
             json_line::enable();
@@ -191,6 +193,18 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<(ExitRe
     // If startup failed, the buffered log lines may explain why.
     log.release();
     Ok((ended?, stop_status))
+}
+
+/// Captures the secrets, and removes their variables so that no child process inherits them. Call this function before the
+/// process starts a thread.
+#[expect(unsafe_code, reason = "the standard library has no safe way to remove a variable")]
+fn take_secrets() -> Secrets {
+    let secrets = Secrets::from_environment();
+    for variable in Secrets::variables().filter(|variable| std::env::var_os(variable).is_some()) {
+        // SAFETY: no other thread exists yet, so nothing reads the environment concurrently.
+        unsafe { std::env::remove_var(variable) };
+    }
+    secrets
 }
 
 /// Starts an agent and runs it until it exits. This task handles SIGINT and SIGTERM, so it must not block. Blocking

@@ -21,6 +21,8 @@ pub(crate) struct Sources {
     /// The configuration files and directories on the command line.
     configuration: Vec<PathBuf>,
     format: Option<Format>,
+    /// The files that hold the gossip key or a token.
+    secrets: Vec<PathBuf>,
     /// The files and directories of certificates and keys.
     certificates: Vec<PathBuf>,
     /// Each `ca_path` whose subdirectories may be read, because it has no `ca_file` beside it.
@@ -32,6 +34,11 @@ impl Sources {
     /// Records the state of the configuration files. Call this before reading them, so that no change is missed.
     pub(crate) fn of(configuration: &[PathBuf], format: Option<Format>) -> Self {
         Self { configuration: configuration.to_vec(), format, ..Self::default() }.current()
+    }
+
+    /// Adds the files of secrets. Call this before reading them.
+    pub(crate) fn with_secrets(self, files: impl Iterator<Item = PathBuf>) -> Self {
+        Self { secrets: files.collect(), ..self }.current()
     }
 
     /// Adds the certificate and key files that the TLS settings refer to.
@@ -55,7 +62,7 @@ impl Sources {
     pub(crate) fn current(&self) -> Self {
         // Watch only the files that the agent reads, because its log or PID file may be in the same directory.
         let listed = |path: &PathBuf| files::list_files(path, self.format, &mut Vec::new()).unwrap_or_default();
-        let configuration = self.configuration.iter().flat_map(listed);
+        let configuration = self.configuration.iter().flat_map(listed).chain(self.secrets.iter().cloned());
         let certificates = self.certificate_files();
         Self { stamps: configuration.chain(certificates).map(stamped).collect(), ..self.clone() }
     }

@@ -162,7 +162,7 @@ fn read_file(file: &Path, format: Option<Format>) -> Result<ParsedFile, String> 
 /// Reads and decodes the text of a file. An error names the file.
 pub(super) fn read_text(file: &Path) -> Result<String, String> {
     let name = file.display();
-    let text = lictor_runtime::read_file(file, MAX_FILE_BYTES)
+    let text = super::pipes::read(file, MAX_FILE_BYTES)
         .map_err(|error| format!("Error reading '{name}': {}", reason(file, &error)))?;
     text_file::decode(&text).map_err(|why| format!("Error decoding '{name}': {why}"))
 }

@@ -24,9 +24,11 @@ pub(crate) mod files;
 mod hcl;
 mod kinds;
 mod options;
+mod pipes;
 #[cfg(test)]
 mod reference;
 mod reload;
+mod secrets;
 pub mod service_files;
 mod table;
 mod without_effect;
@@ -48,6 +50,7 @@ use lictor_core::api::exec::NamedCommand;
 use lictor_core::protocol::Protocol;
 #[cfg(test)]
 pub(crate) use reload::samples;
+pub(crate) use secrets::Secrets;
 use table::settings;
 pub use without_effect::reason_ignored;
 pub use without_effect::{ignored_options, with_ignored_options};

@@ -1,0 +1,205 @@
+//! The gossip key and the agent's tokens from environment variables, or from the files that their `_FILE` twins name.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{env, fmt};
+
+use lictor_core::keyring::parse_key;
+use lictor_core::text_file;
+
+use super::{PartialConfig, pipes};
+use crate::support::go::file_reason;
+
+/// The maximum size of a secret's file in bytes.
+const MAX_FILE_BYTES: u64 = 64 << 10;
+
+const GOSSIP_KEY: &str = "LICTOR_ENCRYPT";
+
+/// The accessor of a secret's setting.
+type Field = fn(&mut PartialConfig) -> &mut Option<String>;
+
+/// The variables, each of which is named after its setting's key.
+const VARIABLES: [(&str, Field); 8] = [
+    (GOSSIP_KEY, |config| &mut config.encrypt),
+    ("LICTOR_ACL_TOKENS_INITIAL_MANAGEMENT", |config| &mut config.acl_master_token),
+    ("LICTOR_ACL_TOKENS_DEFAULT", |config| &mut config.acl_token),
+    ("LICTOR_ACL_TOKENS_AGENT", |config| &mut config.acl_agent_token),
+    ("LICTOR_ACL_TOKENS_AGENT_RECOVERY", |config| &mut config.acl_agent_master_token),
+    ("LICTOR_ACL_TOKENS_REPLICATION", |config| &mut config.acl_replication_token),
+    ("LICTOR_ACL_TOKENS_DNS", |config| &mut config.acl_dns_token),
+    ("LICTOR_ACL_TOKENS_CONFIG_FILE_SERVICE_REGISTRATION", |config| &mut config.acl_config_file_token),
+];
+
+/// The secrets that the environment provides. Clones share the values that were last read from files.
+#[derive(Clone, Default)]
+pub(crate) struct Secrets(Arc<[Secret]>);
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secrets")
+    }
+}
+
+/// The values of a variable and of its twin.
+struct Secret {
+    variable: &'static str,
+    field: Field,
+    value: Option<OsString>,
+    file: Option<PathBuf>,
+    /// The secret that `file` had when it was last valid.
+    last_read: Mutex<Option<String>>,
+}
+
+impl Secrets {
+    /// Returns the names of all variables, including the twins.
+    pub(crate) fn variables() -> impl Iterator<Item = String> {
+        VARIABLES.into_iter().flat_map(|(variable, _)| [variable.to_owned(), twin(variable)])
+    }
+
+    /// Captures the variables of this process. Reads no file yet.
+    pub(crate) fn from_environment() -> Self {
+        Self::from_variables(|name| env::var_os(name))
+    }
+
+    fn from_variables(lookup: impl Fn(&str) -> Option<OsString>) -> Self {
+        let given = |name: &str| lookup(name).filter(|value| !value.as_encoded_bytes().trim_ascii().is_empty());
+        let secrets = VARIABLES.map(|(variable, field)| Secret {
+            variable,
+            field,
+            value: given(variable),
+            file: given(&twin(variable)).map(PathBuf::from),
+            last_read: Mutex::new(None),
+        });
+        Self(Arc::new(secrets))
+    }
+
+    /// Returns the files that [`read`](Self::read) reads.
+    pub(crate) fn files(&self) -> impl Iterator<Item = PathBuf> {
+        self.0.iter().filter_map(|secret| secret.file.clone())
+    }
+
+    /// Returns the secrets as settings. A file that has become unusable keeps its previous value, with a warning. No
+    /// error or warning quotes a variable, because a user may have put a secret in place of a path.
+    pub(crate) fn read(&self, warnings: &mut Vec<String>) -> Result<PartialConfig, String> {
+        let mut config = PartialConfig::default();
+        for secret in self.0.iter() {
+            *(secret.field)(&mut config) = secret.read(warnings)?;
+        }
+        Ok(config)
+    }
+}
+
+impl Secret {
+    fn read(&self, warnings: &mut Vec<String>) -> Result<Option<String>, String> {
+        let variable = self.variable;
+        match (&self.value, &self.file) {
+            (None, None) => Ok(None),
+            (Some(_), Some(_)) => Err(format!("both {variable} and {} are set: unset one of them", twin(variable))),
+            (Some(value), None) => self.parse_value(value).map(Some).map_err(|why| format!("{variable}: {why}")),
+            (None, Some(file)) => {
+                let read = self.read_file(file).map_err(|why| format!("{}: {why}", twin(variable)));
+                let mut last_read = self.last_read.lock().unwrap_or_else(PoisonError::into_inner);
+                match read {
+                    Ok(secret) => *last_read = Some(secret),
+                    Err(why) if last_read.is_some() => warnings.push(format!("{why}. The previous value stays in use")),
+                    Err(why) => return Err(why),
+                }
+                Ok(last_read.clone())
+            }
+        }
+    }
+
+    fn parse_value(&self, value: &OsString) -> Result<String, String> {
+        // A Kubernetes secret that was created from a file usually ends with a newline.
+        let text = value.to_str().ok_or("the value is not valid UTF-8")?.trim();
+        if text.contains(['\n', '\r']) {
+            return Err("the value has several lines: remove everything except the secret".to_owned());
+        }
+        self.checked(text.to_owned())
+    }
+
+    fn read_file(&self, file: &Path) -> Result<String, String> {
+        let bytes = pipes::read(file, MAX_FILE_BYTES)
+            .map_err(|error| format!("cannot read the file that the variable names: {}", file_reason(&error)))?;
+        let secret = text_file::token(&bytes)?;
+        if secret.is_empty() {
+            return Err("the file that the variable names is empty".to_owned());
+        }
+        self.checked(secret)
+    }
+
+    fn checked(&self, secret: String) -> Result<String, String> {
+        if self.variable == GOSSIP_KEY {
+            parse_key(&secret).map_err(|error| format!("invalid gossip key: {error}"))?;
+        }
+        Ok(secret)
+    }
+}
+
+fn twin(variable: &str) -> String {
+    format!("{variable}_FILE")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::settings::SETTINGS;
+
+    fn secrets(variables: &[(&str, &str)]) -> Secrets {
+        Secrets::from_variables(|name| variables.iter().find(|(own, _)| *own == name).map(|(_, value)| (*value).into()))
+    }
+
+    #[test]
+    fn each_token_has_a_variable_that_is_named_after_its_key() {
+        let is_token = |key: &&str| key.starts_with("acl.tokens.") || *key == "encrypt";
+        let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md"));
+        let page = page.unwrap();
+        let value = "pUqJrVyVRj5jsiYEkM/tFQ==";
+        for setting in SETTINGS {
+            let Some(key) = setting.keys.iter().copied().rfind(is_token) else { continue };
+            let variable = format!("LICTOR_{}", key.to_uppercase().replace('.', "_"));
+            let mut expected = PartialConfig::default();
+            (setting.read)(&mut expected, key, &value.into(), &mut Vec::new()).unwrap();
+            assert_eq!(secrets(&[(&variable, &format!("{value}\n"))]).read(&mut Vec::new()), Ok(expected));
+            assert!(page.contains(&format!("`{variable}`")), "{variable} is not documented");
+        }
+    }
+
+    #[test]
+    fn empty_variables_count_as_unset() {
+        let empty = secrets(&[("LICTOR_ENCRYPT", ""), ("LICTOR_ENCRYPT_FILE", ""), ("LICTOR_ACL_TOKENS_DNS", "\n")]);
+        assert_eq!(empty.read(&mut Vec::new()), Ok(PartialConfig::default()));
+    }
+
+    #[test]
+    fn errors_name_the_variable_but_not_its_value() {
+        for (variables, expected) in [
+            (&[("LICTOR_ENCRYPT", "hunter2")][..], "LICTOR_ENCRYPT: invalid gossip key"),
+            (&[("LICTOR_ACL_TOKENS_DNS", "hunter2\nb")], "LICTOR_ACL_TOKENS_DNS: the value has several lines"),
+            (&[("LICTOR_ACL_TOKENS_DNS_FILE", "hunter2")], "LICTOR_ACL_TOKENS_DNS_FILE: cannot read the file"),
+            (&[("LICTOR_ACL_TOKENS_DNS_FILE", "/dev/null")], "LICTOR_ACL_TOKENS_DNS_FILE: the file that the variable"),
+            (&[("LICTOR_ACL_TOKENS_DNS_FILE", "/dev/zero")], "LICTOR_ACL_TOKENS_DNS_FILE: cannot read the file"),
+            (&[("LICTOR_ENCRYPT", "hunter2"), ("LICTOR_ENCRYPT_FILE", "key")], "both LICTOR_ENCRYPT and"),
+        ] {
+            let error = secrets(variables).read(&mut Vec::new()).unwrap_err();
+            assert!(error.starts_with(expected) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn unusable_file_keeps_its_previous_value() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let secrets = secrets(&[("LICTOR_ACL_TOKENS_AGENT_FILE", file.path().to_str().unwrap())]);
+        for (content, token, warning_count) in
+            [("\u{feff}one\r\n", "one", 0), ("two", "two", 0), (" \n", "two", 1), ("a\nb", "two", 1), ("c", "c", 0)]
+        {
+            fs::write(file.path(), content).unwrap();
+            let mut warnings = Vec::new();
+            let config = secrets.read(&mut warnings).unwrap();
+            assert_eq!((config.acl_agent_token.as_deref(), warnings.len()), (Some(token), warning_count));
+        }
+    }
+}
