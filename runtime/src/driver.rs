@@ -233,6 +233,10 @@ impl Driver {
                 let _ = inspector.send(self.agent.conditions().to_vec());
             }
             Event::Quota(settings) => self.agent.handle(now, Incoming::Quota(settings)),
+            Event::CheckSettings(settings) => {
+                self.io.checks.follow(settings);
+                self.agent.handle(now, Incoming::CheckSettings(settings));
+            }
             Event::Drain => self.agent.handle(now, Incoming::Drain),
             Event::Wake => {}
             Event::Input(input) => {

@@ -42,6 +42,8 @@ pub(crate) enum Event {
     Wake,
     /// The server's memory limit and configured quota.
     Quota(lictor_core::api::storage::Settings),
+    /// The reloaded settings for all checks.
+    CheckSettings(lictor_core::check_run::CheckSettings),
     /// The announcement of a restart.
     Drain,
     /// A request for a graceful shutdown.

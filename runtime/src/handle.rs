@@ -208,6 +208,12 @@ impl Handle {
         let _ = self.events.send(Event::Quota(settings));
     }
 
+    /// Replaces the settings for all checks.
+    pub fn set_check_settings(&self, settings: lictor_core::check_run::CheckSettings) {
+        // The agent may have stopped.
+        let _ = self.events.send(Event::CheckSettings(settings));
+    }
+
     /// Returns the agent's clock.
     #[must_use]
     pub fn clock(&self) -> Clock {

@@ -57,7 +57,7 @@ mod udp;
 use lictor_test_signals as _;
 
 pub use bootstrap::{archive_checksum, bootstrap_directory};
-pub use check_runner::run_once;
+pub use check_runner::{CheckTls, run_once, run_once_with};
 pub use clock::Clock;
 pub use data_dir::DataDir;
 #[allow(deprecated)]
@@ -72,5 +72,5 @@ pub use lictor_tls::{read_all, read_file};
 pub use new_file::NewFile;
 pub use process::shell;
 pub use random::random_seed;
-pub use runtime::{Options, Runtime, Storage};
+pub use runtime::{ExtraOptions, Options, Runtime, Storage};
 pub use takeover::plan_takeover;

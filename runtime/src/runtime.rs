@@ -10,6 +10,7 @@ use lictor_core::admission::AddressLimit;
 use lictor_core::agent::Agent;
 use lictor_core::api::Call;
 use lictor_core::api::agent::Request;
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::{AllowedNetworks, Config};
 use lictor_core::io::Notice;
 use lictor_core::migration::script_default;
@@ -18,6 +19,7 @@ use lictor_core::registrations::ScriptDefault;
 use tokio::time::timeout;
 
 use crate::auto_encrypt;
+use crate::check_runner::CheckTls;
 use crate::child::{GRACE, KILL_TIMEOUT};
 use crate::clock::{self, Clock};
 use crate::data_dir::DataDir;
@@ -69,6 +71,20 @@ pub struct Options {
     /// A helper program that kills health check commands and remote execution commands if the agent is killed. If
     /// `None`, those commands keep running until they exit.
     pub guard: Option<Guard>,
+}
+
+/// The options that were added after [`Options`], which cannot gain fields. The defaults have no effect.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ExtraOptions {
+    /// The networks of the members that the agent gossips with.
+    pub networks: AllowedNetworks,
+    /// The time after its failure at which the cluster removes this client agent.
+    pub reconnect_timeout: Option<Duration>,
+    /// The settings for all checks. [`Handle::set_check_settings`] replaces them.
+    pub checks: CheckSettings,
+    /// The certificates that checks use.
+    pub check_tls: CheckTls,
 }
 
 /// Storage for an agent's log.
@@ -144,6 +160,16 @@ impl Runtime {
         networks: AllowedNetworks,
         reconnect_timeout: Option<Duration>,
     ) -> Result<Self, StartError> {
+        Self::start_with(options, ExtraOptions { networks, reconnect_timeout, ..ExtraOptions::default() })
+    }
+
+    /// Starts an agent with further options.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`start`](Self::start).
+    pub fn start_with(options: Options, extra: ExtraOptions) -> Result<Self, StartError> {
+        let ExtraOptions { networks, reconnect_timeout, checks, check_tls } = extra;
         let Options { mut config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard } = options;
         let gossip_address = gossip.address().map_err(StartError::Gossip)?;
         let address = match &listener {
@@ -185,6 +211,10 @@ impl Runtime {
         let unread_bytes = config.limits.uncommitted_bytes.saturating_mul(2);
         let mut agent = Agent::start_within(config, networks, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
+        if checks != CheckSettings::default() {
+            // The first runs begin at once, and the first sync would publish the restored output.
+            agent.handle(clock.now(), lictor_core::io::Incoming::CheckSettings(checks));
+        }
         if let Some(timeout) = reconnect_timeout {
             // The first join must carry the tag, because the agent may die before it gossips an update.
             agent.handle(clock.now(), lictor_core::io::Incoming::ReconnectTimeout(timeout));
@@ -202,9 +232,11 @@ impl Runtime {
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
         let published = shared.clone();
         let server_port = ServerPort::new(Share::Server.size(), move || published.view.load().servers().clone());
-        let io =
+        let mut io =
             Io::start(Source::new(address), gossip.udp, wan_udp, protection.clone(), server_port.clone(), tasks, path)
                 .map_err(StartError::Gossip)?;
+        io.checks.follow(checks);
+        io.checks.set_tls(check_tls);
         let driver = Driver::new(agent, shared.clone(), link, io);
         let per_address = AddressLimit::new(connections_per_address);
         let listen = |listener, share: Share, pool| {

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
+use lictor_runtime::CheckTls;
 use lictor_runtime::dns::Soa;
 
 use crate::plan::{Address, Plan, Ports};
@@ -38,6 +40,16 @@ pub fn engine_config(paths: &[PathBuf], format: &str) -> Result<Config, String> 
 /// Fails like [`validate`].
 pub fn certificate_faults(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> {
     load(paths, format).map(|loaded| loaded.certificate_faults)
+}
+
+/// Returns the settings and the certificates with which an agent would run its checks.
+///
+/// # Errors
+///
+/// Fails like [`validate`].
+pub fn check_options(paths: &[PathBuf], format: &str) -> Result<(CheckSettings, CheckTls), String> {
+    let Loaded { plan, .. } = load(paths, format)?;
+    Ok((plan.checks, Certificates::load_reporting(&plan, &mut drop)?.checks))
 }
 
 /// The name and the addresses that an agent would have on this machine.

@@ -171,6 +171,7 @@ impl Instance {
         }
         self.apply_to_listeners(&plan);
         self.running.handle().set_quota(plan.quota());
+        self.running.handle().set_check_settings(plan.checks);
         // The trusted CAs or the agent token may have changed.
         self.running.certificates.renew();
         let lacks_tls = self.running.certificates.needs_restart_for(&wanted);

@@ -7,6 +7,7 @@ use lictor_core::api::health::{CRITICAL, PASSING};
 use lictor_core::check_run::CheckRun;
 use lictor_core::migration::rehearsal::verdict;
 use lictor_core::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use lictor_runtime::CheckTls;
 use serde::Deserialize;
 
 use super::cluster::get;
@@ -36,12 +37,13 @@ struct ConsulCheck {
 pub(super) fn rehearse(
     client: &Client,
     checks: &BTreeMap<String, Option<CheckRun>>,
+    tls: &CheckTls,
     report: &mut Report,
 ) -> Result<(), Error> {
     let before: BTreeMap<String, ConsulCheck> = get(client, "agent/checks")?;
     let runs: Vec<_> = checks.iter().filter_map(|(id, run)| Some((id, run.as_ref()?))).collect();
     let verdicts = stream::iter(runs).map(|(id, run)| async move {
-        let result = lictor_runtime::run_once(run.question.clone(), run.timeout).await;
+        let result = lictor_runtime::run_once_with(run.question.clone(), run.timeout, tls.clone()).await;
         (id, verdict(run, result))
     });
     let verdicts: BTreeMap<_, _> = client::runtime()?.block_on(verdicts.buffer_unordered(CONCURRENT_RUNS).collect());

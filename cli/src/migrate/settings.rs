@@ -10,15 +10,13 @@ use serde_json::Value;
 use super::report::Report;
 
 /// The ignored settings that are off by default: the JSON pointer into `DebugConfig`, and the configuration key.
-const IGNORED: [(&str, &str); 21] = [
+const IGNORED: [(&str, &str); 18] = [
     ("/AutopilotMinQuorum", "autopilot.min_quorum"),
     ("/AutopilotRedundancyZoneTag", "autopilot.redundancy_zone_tag"),
     ("/ConfigEntryBootstrap", "config_entries"),
     ("/DNSARecordLimit", "dns_config.a_record_limit"),
     ("/DisableKeyringFile", "disable_keyring_file"),
-    ("/DiscardCheckOutput", "discard_check_output"),
     ("/DiscoveryMaxStale", "discovery_max_stale"),
-    ("/EnableAgentTLSForChecks", "enable_agent_tls_for_checks"),
     ("/HTTPMaxHeaderBytes", "http_config.max_header_bytes"),
     ("/NonVotingServer", "non_voting_server"),
     ("/PrimaryGateways", "primary_gateways"),
@@ -28,7 +26,6 @@ const IGNORED: [(&str, &str); 21] = [
     ("/Telemetry/CirconusSubmissionURL", "telemetry.circonus_submission_url"),
     ("/Telemetry/DogstatsdAddr", "telemetry.dogstatsd_addr"),
     ("/Telemetry/StatsiteAddr", "telemetry.statsite_address"),
-    ("/TLS/EnableAgentTLSForChecks", "enable_agent_tls_for_checks"),
     ("/UIConfig/Dir", "ui_config.dir"),
     ("/UIConfig/MetricsProvider", "ui_config.metrics_provider"),
     ("/UIDir", "ui_dir"),
@@ -46,8 +43,7 @@ const fn with_default(pointer: &'static str, key: &'static str, default: &'stati
     WithDefault { pointer, key, default }
 }
 
-const IGNORED_WITH_DEFAULT: [WithDefault; 6] = [
-    with_default("/CheckOutputMaxSize", "check_output_max_size", "4096"),
+const IGNORED_WITH_DEFAULT: [WithDefault; 5] = [
     with_default("/DNSNodeMetaTXT", "dns_config.enable_additional_node_meta_txt", "true"),
     with_default("/DNSRecursorStrategy", "dns_config.recursor_strategy", "sequential"),
     with_default("/DefaultQueryTime", "default_query_time", "5m0s"),
@@ -107,6 +103,7 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
     for (field, key, limit) in [
         ("KVMaxValueSize", "limits.kv_max_value_size", Limits::MAX_VALUE_BYTES),
         ("TxnMaxReqLen", "limits.txn_max_req_len", Limits::MAX_TXN_BYTES),
+        ("CheckOutputMaxSize", "check_output_max_size", lictor_core::check_run::MAX_OUTPUT_BYTES),
     ] {
         if config[field].as_u64().is_some_and(|bytes| bytes > limit as u64) {
             report.problem("setting", key, format!("Lictor accepts at most {limit} bytes"));

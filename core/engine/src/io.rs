@@ -69,6 +69,8 @@ pub enum Incoming {
     /// Whether many replies wait for their callers to take them. Meanwhile, but for at most a second, the agent evaluates
     /// no woken query and no expensive read. Without this input, the replies to all watchers can be in memory at once.
     Backlog(bool),
+    /// The settings for all checks. A driver sends them before the first poll, and after a reload.
+    CheckSettings(crate::services::check_run::CheckSettings),
 }
 
 impl From<Input> for Incoming {

@@ -1,4 +1,4 @@
-//! Runs HTTP and HTTPS checks. HTTPS uses the system's trusted certificates. Redirects and proxies are handled as in
+//! Runs HTTP and HTTPS checks. Redirects and proxies are handled as in
 //! Go's HTTP client, which Consul uses.
 
 mod body;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use lictor_core::check_run::OUTPUT_BYTES;
 use lictor_core::io::CheckResult;
 use tokio::time::{Instant, timeout_at};
 
@@ -25,6 +26,7 @@ use crate::resolve::{Host, Resolver};
 use crate::task_tracker::TaskTracker;
 use go_url::GoUrl;
 use proxy::Proxies;
+pub use tls::CheckTls;
 pub(super) use tls::{Tls, handshake, name_of};
 
 /// The maximum number of requests in a redirect chain, including the first.
@@ -50,6 +52,8 @@ pub(crate) struct Client {
     resolver: Resolver,
     tls: Tls,
     proxies: Arc<Proxies>,
+    /// The number of bytes to keep from the end of a check's response.
+    pub(super) output_bytes: usize,
 }
 
 /// The options for verifying server certificates in a check.
@@ -75,7 +79,18 @@ struct Step {
 
 impl Client {
     pub(crate) fn new(tasks: TaskTracker, resolver: Resolver) -> Self {
-        Self { tasks, resolver, tls: Tls::default(), proxies: Arc::new(Proxies::from_env()) }
+        Self {
+            tasks,
+            resolver,
+            tls: Tls::default(),
+            proxies: Arc::new(Proxies::from_env()),
+            output_bytes: OUTPUT_BYTES,
+        }
+    }
+
+    /// Returns a client that makes its TLS connections with `tls`.
+    pub(super) fn with_tls(self, tls: Tls) -> Self {
+        Self { tls, ..self }
     }
 
     /// Returns the TLS configurations, which other kinds of checks also use.
@@ -100,7 +115,7 @@ impl Client {
             Err(_) => return CheckResult::TimedOut,
         };
 
-        let mut tail = Tail::default();
+        let mut tail = Tail::new(self.output_bytes);
         match timeout_at(deadline, body::read_into(&mut answer, &mut tail)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!("{what}: failed to read the response body: {error}"),

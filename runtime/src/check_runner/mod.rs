@@ -19,7 +19,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use lictor_core::check_run::{CheckKind, Connection};
+use lictor_core::check_run::{CheckKind, CheckSettings, Connection, MAX_OUTPUT_BYTES, OUTPUT_BYTES};
 use lictor_core::id::CheckRunId;
 use lictor_core::io::{CheckResult, CheckRun, Input};
 use tokio::task::AbortHandle;
@@ -28,6 +28,7 @@ use tokio::time::{Instant, timeout};
 use crate::resolve::Resolver;
 use crate::task_tracker::TaskTracker;
 use docker::Docker;
+pub use http::CheckTls;
 pub(crate) use http::Client as HttpClient;
 use http::{Client, Request};
 use tail::Tail;
@@ -38,6 +39,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Starts health checks and tracks the ones that are running.
 pub(crate) struct CheckRunner {
     tools: Tools,
+    tls: CheckTls,
     running: HashMap<CheckRunId, AbortHandle>,
 }
 
@@ -55,12 +57,28 @@ impl CheckRunner {
         let resolver = Resolver::new();
         let client = Client::new(tasks.clone(), resolver.clone());
         let docker = Docker::from_env(tasks.clone(), resolver.clone());
-        Self { tools: Tools { tasks, resolver, client, docker }, running: HashMap::new() }
+        Self { tools: Tools { tasks, resolver, client, docker }, tls: CheckTls::default(), running: HashMap::new() }
+    }
+
+    /// Sets the certificates for all later runs.
+    pub(crate) fn set_tls(&mut self, tls: CheckTls) {
+        self.tls = tls;
+    }
+
+    /// Makes later runs return as much output as the agent keeps.
+    pub(crate) fn follow(&mut self, settings: CheckSettings) {
+        self.tools.client.output_bytes = settings.output_bytes.clamp(OUTPUT_BYTES, MAX_OUTPUT_BYTES);
+    }
+
+    /// Returns the clients for one run.
+    fn tools(&self) -> Tools {
+        let tools = self.tools.clone();
+        Tools { client: tools.client.with_tls(self.tls.current()), ..tools }
     }
 
     /// Starts a check. The result is sent to the agent as `Input::CheckDone`.
     pub(crate) fn start(&mut self, check: CheckRun) {
-        let (id, tools) = (check.id, self.tools.clone());
+        let (id, tools) = (check.id, self.tools());
         let handle = self.tools.tasks.spawn(async move {
             let finding = tools.ask(check).await.unwrap_or_else(Tail::timed_out);
             tools.tasks.send(Input::CheckDone { id, finding });
@@ -92,7 +110,7 @@ impl Tools {
             (question, by) = (*check, own);
         }
 
-        let mut tail = Tail::default();
+        let mut tail = Tail::new(self.client.output_bytes);
         Ok(match question {
             CheckKind::Http { url, method, header, body, tls_skip_verify } => {
                 let (server_name, keeps_redirects) = (by.server_name, by.keeps_redirects);
@@ -130,16 +148,22 @@ impl Tools {
 
 /// Runs a single check without an agent and returns the result. Must be called within a tokio runtime.
 pub async fn run_once(question: CheckKind, timeout: Duration) -> CheckResult {
-    boxed_check(CheckRun { id: CheckRunId(0), question, timeout }).await
+    run_once_with(question, timeout, CheckTls::default()).await
+}
+
+/// Runs a check like [`run_once`], with the given certificates.
+pub async fn run_once_with(question: CheckKind, timeout: Duration, tls: CheckTls) -> CheckResult {
+    boxed_check(CheckRun { id: CheckRunId(0), question, timeout }, tls).await
 }
 
 /// Returns a trait object, because the calling crate would otherwise compile all checks again, with their HTTP clients.
-fn boxed_check(check: CheckRun) -> Pin<Box<dyn Future<Output = CheckResult> + Send>> {
+fn boxed_check(check: CheckRun, tls: CheckTls) -> Pin<Box<dyn Future<Output = CheckResult> + Send>> {
     Box::pin(async move {
         // The result is returned directly, so the event channel needs no receiver.
         let (events, _) = std::sync::mpsc::channel();
         let (tasks, _end) = TaskTracker::new(tokio::runtime::Handle::current(), events);
-        CheckRunner::new(tasks).tools.ask(check).await.unwrap_or(CheckResult::TimedOut)
+        let tools = CheckRunner { tls, ..CheckRunner::new(tasks) }.tools();
+        tools.ask(check).await.unwrap_or(CheckResult::TimedOut)
     })
 }
 

@@ -4,19 +4,31 @@ use bytes::Bytes;
 use lictor_core::check_run::OUTPUT_BYTES;
 use lictor_core::io::CheckResult;
 
-/// The last [`OUTPUT_BYTES`] bytes of a check's output, and the output's total length.
-#[derive(Debug, Default)]
+/// The last bytes of a check's output, and the output's total length.
+#[derive(Debug)]
 pub(super) struct Tail {
+    limit: usize,
     last: Vec<u8>,
     total: u64,
 }
 
+impl Default for Tail {
+    fn default() -> Self {
+        Self::new(OUTPUT_BYTES)
+    }
+}
+
 impl Tail {
+    /// Creates a buffer for the last `limit` bytes.
+    pub(super) const fn new(limit: usize) -> Self {
+        Self { limit, last: Vec::new(), total: 0 }
+    }
+
     /// Appends a chunk of output, discarding the oldest bytes if necessary.
     pub(super) fn push(&mut self, chunk: &[u8]) {
         self.total += chunk.len() as u64;
-        let chunk = &chunk[chunk.len().saturating_sub(OUTPUT_BYTES)..];
-        let excess = (self.last.len() + chunk.len()).saturating_sub(OUTPUT_BYTES);
+        let chunk = &chunk[chunk.len().saturating_sub(self.limit)..];
+        let excess = (self.last.len() + chunk.len()).saturating_sub(self.limit);
         self.last.drain(..excess);
         self.last.extend_from_slice(chunk);
     }

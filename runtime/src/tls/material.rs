@@ -231,6 +231,18 @@ impl Material {
         self.client_trusting(self.roots.clone().unwrap_or_else(|| Arc::new(system_roots())))
     }
 
+    /// Builds a client configuration that trusts both the configured CAs and those of the system.
+    pub(crate) fn client_trusting_system(&self) -> Arc<ClientConfig> {
+        let mut roots = system_roots();
+        roots.extend(self.roots.iter().flat_map(|own| own.roots.iter().cloned()));
+        self.client_trusting(Arc::new(roots))
+    }
+
+    /// Returns the same certificates, for connections with any TLS version and cipher suite.
+    pub(crate) fn without_restrictions(&self) -> Self {
+        Self { min_version: MinVersion::default(), suites: CipherSuites::default(), ..self.clone() }
+    }
+
     pub(super) fn client_trusting(&self, roots: Arc<RootCertStore>) -> Arc<ClientConfig> {
         self.with_identity(verifier::trusting(self.client_builder(), roots))
     }

@@ -52,6 +52,7 @@ pub(crate) struct Host {
     pub(crate) networks: config::AllowedNetworks,
     /// The setting `advertise_reconnect_timeout`.
     pub(crate) reconnect_timeout: Option<Duration>,
+    pub(crate) check_settings: lictor_core::check_run::CheckSettings,
     /// Whether the agent has started with the remains of a lost log.
     pub(crate) must_rejoin: bool,
     pub(crate) clock: Clock,
@@ -253,6 +254,7 @@ impl Host {
             config,
             networks: config::AllowedNetworks::default(),
             reconnect_timeout: None,
+            check_settings: Default::default(),
             must_rejoin: false,
             clock: Clock::new(Instant::from_millis(host.clock_ms), host.drift_ppm),
             plan: host,

@@ -76,6 +76,9 @@ impl World {
         let agent = self.hosts[host].agent.as_ref().expect("the agent should be running after a successful start");
         self.record.observe(now, server, agent, true)?;
         self.each_checker(|checker, world| checker.handle_start(world, host))?;
+        if self.hosts[host].check_settings != Default::default() {
+            self.feed(host, lictor_core::io::Incoming::CheckSettings(self.hosts[host].check_settings));
+        }
         if self.hosts[host].memory_limit.is_some() {
             self.send_storage_settings(host);
         }

@@ -48,7 +48,9 @@ use crate::support::signals::{ENDING, Signals, go_name};
 use crate::version::{VERSION, consul_version, is_named_consul};
 #[doc(hidden)]
 pub use crate::{
-    configtest::{Interpretation, Placement, certificate_faults, engine_config, interpretation, placement},
+    configtest::{
+        Interpretation, Placement, certificate_faults, check_options, engine_config, interpretation, placement,
+    },
     plan::auto_join::check_cloud_entry,
     settings::{Ambiguity, reason_ignored},
 };

@@ -5,6 +5,7 @@ mod acl;
 mod addresses;
 pub(crate) mod auto_join;
 mod autopilot;
+mod checks;
 pub(crate) mod dns;
 mod endpoints;
 mod engine;
@@ -33,6 +34,7 @@ pub(crate) use addresses::Address;
 use addresses::{PeerAddresses, joinable, socket_permissions};
 use endpoints::Endpoints;
 use lictor_api::restrictions::Restrictions;
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::{AllowedNetworks, Config};
 use lictor_core::id::PeerId;
 use lictor_core::raft::Configuration;
@@ -78,6 +80,9 @@ pub(crate) struct Plan {
     pub(crate) networks: AllowedNetworks,
     /// The time after its failure at which the cluster removes this client agent.
     pub(crate) advertised_reconnect_timeout: Option<Duration>,
+    pub(crate) checks: CheckSettings,
+    /// Whether checks use the agent's certificates.
+    pub(crate) checks_use_agent_tls: bool,
     /// The maximum size of a transaction's request body in bytes.
     pub(crate) txn_body_bytes: usize,
     /// The signals that make the agent leave the cluster, and how long it keeps serving afterwards.
@@ -189,6 +194,8 @@ impl Plan {
             ui_path: ui::content_path(&config, &mut warnings),
             networks,
             advertised_reconnect_timeout: gossip::advertised_timeout(&config, node.role.server, &mut warnings),
+            checks: checks::settings(&config, &mut warnings)?,
+            checks_use_agent_tls: config.enable_agent_tls_for_checks()?,
             txn_body_bytes,
             leaving,
             dns: endpoints.dns,

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use lictor_core::status::Inspection;
 use lictor_http::listener::Handshake;
+use lictor_runtime::CheckTls;
 use lictor_runtime::tls::{Acceptor, Authority, CaPathWarning, Files, Issued, Material, PeerTls, Policy};
 use tracing::warn;
 
@@ -21,6 +22,8 @@ pub(crate) struct Certificates {
     https: Option<Acceptor>,
     /// The certificate that the servers issue to this agent, or `None` if `auto_encrypt.tls` is not set.
     pub(crate) issued: Option<Arc<Issued>>,
+    /// The certificates of health checks.
+    pub(crate) checks: CheckTls,
     /// The validity periods of the loaded files.
     periods: Arc<Mutex<Inspection>>,
     /// The warnings about `ca_path` of the loaded files.
@@ -48,7 +51,10 @@ impl Certificates {
 
         let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
         let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
+        let checks = CheckTls::default();
+        checks.replace(plan.checks_use_agent_tls.then_some(&material));
         Ok(Self {
+            checks,
             peers: peers.map_err(|error| error.to_string())?,
             https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
             issued,
@@ -119,7 +125,9 @@ impl Certificates {
         let peers = self.peers.as_ref().map(|peers| peers.prepare(&plan.tls.policy, &material));
         let replace_peers = peers.transpose().map_err(|error| error.to_string())?;
         let current = self.clone();
+        let checks_use_agent_tls = plan.checks_use_agent_tls;
         Ok(move || {
+            current.checks.replace(checks_use_agent_tls.then_some(&material));
             *current.periods.lock().unwrap_or_else(PoisonError::into_inner) = periods(&material, &https_material);
             *current.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
             current.notes().iter().for_each(log_warning);

@@ -22,7 +22,7 @@ use lictor_http::{Connector, Hooks, Listener};
 use lictor_runtime::descriptors::http_connections;
 use lictor_runtime::dns;
 use lictor_runtime::guard::Guard;
-use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime, Storage, random_seed};
+use lictor_runtime::{DataDir, ExtraOptions, GossipSockets, Handle, Options, Runtime, Storage, random_seed};
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
@@ -146,8 +146,8 @@ impl Running {
             memory_shares::fit(&mut config, limit);
         }
         let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
-        let runtime = Runtime::start_advertising(options, plan.networks.clone(), plan.advertised_reconnect_timeout)
-            .map_err(|error| error.to_string())?;
+        let runtime =
+            Runtime::start_with(options, extra_options(plan, &certificates)).map_err(|error| error.to_string())?;
         runtime.handle().set_quota(plan.quota());
         // Cloning a handle for each request would update three shared counters instead of one.
         let handle = Arc::new(runtime.handle());
@@ -249,6 +249,15 @@ impl Running {
             audit.flush().await;
         }
     }
+}
+
+fn extra_options(plan: &Plan, certificates: &Certificates) -> ExtraOptions {
+    let mut extra = ExtraOptions::default();
+    extra.networks = plan.networks.clone();
+    extra.reconnect_timeout = plan.advertised_reconnect_timeout;
+    extra.checks = plan.checks;
+    extra.check_tls = certificates.checks.clone();
+    extra
 }
 
 fn start_inspector(

@@ -14,7 +14,15 @@ const DEFINITIONS: [&str; 4] = ["check", "checks", "service", "services"];
 
 /// The keys that an earlier release ignored, and that guard nothing. A file that started that release must still
 /// start the agent, so a mistake in them is only a warning.
-const ONCE_IGNORED: [&str; 2] = ["dns_config.soa", "advertise_reconnect_timeout"];
+const ONCE_IGNORED: [&str; 7] = [
+    "dns_config.soa",
+    "advertise_reconnect_timeout",
+    "check_output_max_size",
+    "discard_check_output",
+    "enable_agent_tls_for_checks",
+    "ui_config.content_path",
+    "ui_content_path",
+];
 
 /// Parsed configuration file.
 #[derive(Debug, Default, PartialEq, Eq)]

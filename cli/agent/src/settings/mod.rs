@@ -24,6 +24,7 @@ pub(crate) mod files;
 mod hcl;
 mod kinds;
 mod options;
+mod output_size;
 mod pipes;
 #[cfg(test)]
 mod reference;
@@ -48,6 +49,7 @@ pub(crate) use kinds::{AddressTemplate, Kind, wrong};
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::api::exec::NamedCommand;
 use lictor_core::protocol::Protocol;
+pub(crate) use output_size::OutputSize;
 #[cfg(test)]
 pub(crate) use reload::samples;
 pub(crate) use secrets::Secrets;
@@ -329,6 +331,17 @@ settings! {
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks", on reload;
+        /// Timeout of HTTP, TCP, gRPC and HTTP/2 checks that specify none. Consul uses `10s`. UDP checks keep the
+        /// default, and scripts keep 30s.
+        check_default_timeout: Duration, default "the check's interval, up to 10s", on reload;
+        /// Number of bytes that the agent keeps of a check's output, from 1 to 32768. A check's `output_max_size` can
+        /// only lower it.
+        check_output_max_size: OutputSize, default "4096", "-check_output_max_size=<bytes>", on reload;
+        /// Discards the output of all checks, so that it reaches neither the catalog nor the API nor the log.
+        discard_check_output: bool = false, on reload;
+        /// Makes checks present the certificate that the agent uses towards other agents, and trust its CAs besides
+        /// those of the system. Anyone who may register a check can then send requests with that certificate.
+        enable_agent_tls_for_checks: bool = false, on reload;
         /// Delay before the agent sends a check's new output to the servers. The delay applies only if the check's
         /// status has not changed.
         check_update_interval: Duration = Duration::from_mins(5);

@@ -20,7 +20,7 @@ const NEUTRAL: &[&str] = &[
     "telemetry.*", "bootstrap*", "retry_*", "start_join*", "rejoin_after_leave", "leave_on_terminate",
     "skip_leave_on_interrupt", "performance.*", "advertise_*", "domain", "alt_domain", "dns_config.*", "services",
     "checks", "watches", "check_*", "session_ttl_min", "reconnect_timeout*", "gossip_lan.*", "gossip_wan.*",
-    "disable_coordinates", "translate_wan_addrs", "protocol", "max_protocol", "autopilot.*",
+    "discard_check_output", "disable_coordinates", "translate_wan_addrs", "protocol", "max_protocol", "autopilot.*",
     // The agent's own credentials, whose rotation must not wait for a restart.
     "acl_agent_token", "acl_replication_token", "acl.tokens.config_file_service_registration", "cert_file", "key_file",
     "tls.https.cert_file", "tls.https.key_file", "tls.internal_rpc.cert_file", "tls.internal_rpc.key_file",
@@ -93,6 +93,7 @@ fn is_safe_change(key: &str, old: &PartialConfig, new: &PartialConfig) -> bool {
         "exec.only_named_commands" => !new.has_remote_exec() || keeps(|config| config.exec_only_named_commands),
         "exec.commands" => !new.has_remote_exec() || new.exec_commands.is_none(),
         "enable_script_checks" | "enable_local_script_checks" => script_level(new) <= script_level(old),
+        "enable_agent_tls_for_checks" => new.enable_agent_tls_for_checks != Some(true),
         "acl_token" => is_unset(&new.acl_token),
         "acl_agent_master_token" => is_unset(&new.acl_agent_master_token),
         "acl.tokens.dns" => is_unset(&new.acl_dns_token) && is_unset(&new.acl_token),

@@ -69,10 +69,6 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("each agent determines from its own configuration whether access control is enabled", &[
         "acl.disabled_ttl",
     ], &[]),
-    because("the agent keeps at most the last 4 KiB of a check's output", &[
-        "check_output_max_size", "discard_check_output",
-    ], &["check_output_max_size="]),
-    because("health checks do not use the agent's TLS certificate", &["enable_agent_tls_for_checks"], &[]),
     because("the server name in certificates is always server.<datacenter>.<domain>", &["server_name"], &[]),
     because("only secure cipher suites are offered, so their order does not matter", &[
         "tls_prefer_server_cipher_suites",

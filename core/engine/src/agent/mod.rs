@@ -335,6 +335,10 @@ impl Agent {
                 self.membership.advertise_reconnect_timeout(&self.cx, timeout);
                 self.dispatch(now, Input::Timeout, None);
             }
+            Incoming::CheckSettings(settings) => {
+                self.services.registrations.set_check_settings(settings);
+                self.dispatch(now, Input::Timeout, None);
+            }
             Incoming::Backlog(is_full) => {
                 self.calls.set_backlog(now, is_full);
                 self.dispatch(now, Input::Timeout, None);

@@ -59,7 +59,7 @@ pub enum Request {
         id: String,
         /// The new status: `passing`, `warning` or `critical`.
         status: String,
-        /// Human-readable output, truncated to 4 KiB.
+        /// Human-readable output, truncated to 4 KiB by default.
         output: String,
     },
     /// Enables or disables maintenance mode for a service.

@@ -30,8 +30,8 @@ use crate::disk::state_file::{self, FOLDER, IMPORTED, UNFINISHED};
 use crate::disk::wal;
 use crate::peers::keyring;
 use crate::recovery::{Files, PEERS, Recovered, bootstrap};
-use crate::services::check_run::CheckRun;
 use crate::services::registrations::ScriptDefault;
+use crate::services::registrations::imported::NetworkRun;
 use crate::state::snapshot;
 
 /// The directories whose entries the driver must list, besides those for recovery. `""` is the data directory itself.
@@ -179,7 +179,7 @@ pub struct Takeover {
     /// The skipped items with the reasons, one line each.
     pub skipped: Vec<String>,
     /// Consul's stored checks by ID, with a run for each imported network check.
-    network_runs: BTreeMap<String, Option<CheckRun>>,
+    network_runs: BTreeMap<String, Option<NetworkRun>>,
     /// Consul's raft file, if this server would bootstrap an empty cluster unless it has a log of its own.
     abandoned: Option<&'static str>,
     /// Whether this server has Consul's raft files.

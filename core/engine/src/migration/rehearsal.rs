@@ -4,15 +4,28 @@ use std::collections::BTreeMap;
 
 use super::Takeover;
 use crate::config::Config;
-use crate::services::check_run::{CheckKind, CheckResult, CheckRun};
-use crate::services::registrations::imported;
+use crate::services::check_run::{CheckKind, CheckResult, CheckRun, CheckSettings};
+use crate::services::registrations::imported::{self, NetworkRun};
 
 /// Returns all checks in the configuration files and in the imported directory, by ID. Only a network check has a run.
 #[must_use]
 pub fn checks(config: &Config, takeover: &Takeover) -> BTreeMap<String, Option<CheckRun>> {
-    let mut checks = takeover.network_runs.clone();
-    checks.extend(imported::network_runs_of_files(&config.local));
-    checks
+    checks_with(config, CheckSettings::default(), takeover)
+}
+
+/// Returns the [`checks`] of an agent that has these settings.
+#[must_use]
+pub fn checks_with(
+    config: &Config,
+    settings: CheckSettings,
+    takeover: &Takeover,
+) -> BTreeMap<String, Option<CheckRun>> {
+    let configured = |NetworkRun { run, takes_default_timeout }| {
+        let timeout = settings.default_timeout.filter(|_| takes_default_timeout).unwrap_or(run.timeout);
+        CheckRun { timeout, ..run }
+    };
+    let checks = takeover.network_runs.clone().into_iter().chain(imported::network_runs_of_files(&config.local));
+    checks.map(|(id, run)| (id, run.map(configured))).collect()
 }
 
 /// Returns the status that an agent derives from a result, and the reason. The reason omits the check's URL and the

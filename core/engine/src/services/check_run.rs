@@ -8,8 +8,32 @@ use bytes::Bytes;
 use crate::id::CheckRunId;
 use crate::time::Duration;
 
-/// The maximum number of output bytes that the driver returns. Any further output is only counted.
+/// The number of output bytes that the driver returns, unless [`CheckSettings::output_bytes`] is higher. Any further output
+/// is only counted.
 pub const OUTPUT_BYTES: usize = 4096;
+
+/// The highest [`CheckSettings::output_bytes`]. Such an output still fits into one catalog write with its definition, even
+/// if each of its bytes becomes a replacement character.
+pub const MAX_OUTPUT_BYTES: usize = 32 << 10;
+
+/// The settings that apply to all checks of an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CheckSettings {
+    /// The timeout of HTTP, TCP, gRPC and HTTP/2 checks that specify none (`check_default_timeout`). `None` selects the
+    /// check's interval, up to ten seconds.
+    pub default_timeout: Option<Duration>,
+    /// The number of output bytes that a check keeps (`check_output_max_size`), up to [`MAX_OUTPUT_BYTES`].
+    pub output_bytes: usize,
+    /// Whether the agent keeps and publishes no output at all (`discard_check_output`).
+    pub discards_output: bool,
+}
+
+impl Default for CheckSettings {
+    fn default() -> Self {
+        Self { default_timeout: None, output_bytes: OUTPUT_BYTES, discards_output: false }
+    }
+}
 
 /// A request to run a check once.
 #[derive(Clone, Debug, PartialEq, Eq)]

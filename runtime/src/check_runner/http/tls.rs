@@ -1,7 +1,9 @@
 //! Opens TLS connections for health checks, with or without verifying the server's certificate.
 
+use std::fmt;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -13,10 +15,35 @@ use crate::check_runner::exchange::Stream;
 use crate::check_runner::tcp::without_zone;
 use crate::tls::{Material, explain, unverified};
 
+/// The certificates that health checks use. By default, checks trust the system's CAs and present no certificate. Clones
+/// share their state.
+#[derive(Clone, Default)]
+pub struct CheckTls(Arc<ArcSwap<Tls>>);
+
+impl CheckTls {
+    /// Makes all later runs present the certificate of `agent`, and trust its CAs besides those of the system. `None`
+    /// restores the default.
+    pub fn replace(&self, agent: Option<&Material>) {
+        self.0.store(Arc::new(Tls { agent: agent.cloned().map(Arc::new), ..Tls::default() }));
+    }
+
+    pub(in crate::check_runner) fn current(&self) -> Tls {
+        Tls::clone(&self.0.load())
+    }
+}
+
+impl fmt::Debug for CheckTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CheckTls")
+    }
+}
+
 /// The TLS client configurations for checks. They are created lazily because loading the system's certificates is
 /// expensive.
 #[derive(Clone, Default)]
 pub(in crate::check_runner) struct Tls {
+    /// The agent's own credentials, if checks use them.
+    agent: Option<Arc<Material>>,
     verified: Arc<OnceCell<Arc<ClientConfig>>>,
     unverified: Arc<OnceCell<Arc<ClientConfig>>>,
 }
@@ -58,10 +85,11 @@ impl Tls {
     }
 
     async fn config(&self, skip_verify: bool) -> Result<Arc<ClientConfig>, String> {
+        let material = || self.agent.as_deref().map(Material::without_restrictions).unwrap_or_default();
         let config = if skip_verify {
-            self.unverified.get_or_init(|| async { unverified(&Material::default()) }).await
+            self.unverified.get_or_init(|| async { unverified(&material()) }).await
         } else {
-            self.verified.get_or_try_init(verified).await?
+            self.verified.get_or_try_init(|| verified(material())).await?
         };
         Ok(config.clone())
     }
@@ -84,8 +112,9 @@ pub(in crate::check_runner) async fn handshake<S: Stream>(
     connected.map_err(|error| format!("tls: {}", explain(&error).unwrap_or_else(|| error.to_string())))
 }
 
-/// Returns a configuration that trusts the system's certificates, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-async fn verified() -> Result<Arc<ClientConfig>, String> {
-    let load = || Material::default().client();
+/// Returns a configuration that trusts the CAs of `material` and of the system. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace
+/// the latter.
+async fn verified(material: Material) -> Result<Arc<ClientConfig>, String> {
+    let load = move || material.client_trusting_system();
     tokio::task::spawn_blocking(load).await.map_err(|error| error.to_string())
 }

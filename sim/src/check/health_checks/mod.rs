@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::agent::Agent;
 use lictor_core::api::health::{CRITICAL, PASSING};
 use lictor_core::api::{Request, agent};
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, CheckRunId};
 use lictor_core::io::{CheckResult, CheckRun, Notice};
@@ -53,6 +54,7 @@ pub(crate) struct HealthChecks {
 /// The state of an agent's checks since the agent last started.
 #[derive(Debug, Default)]
 struct Host {
+    settings: CheckSettings,
     checks: BTreeMap<String, Model>,
     /// All check runs in progress. This includes the checks that other workloads have registered.
     open: BTreeSet<CheckRunId>,
@@ -116,12 +118,12 @@ impl Host {
     }
 
     /// Returns the models of the checks that an agent has restored at its start.
-    fn restored(agent: &Agent, now: Instant) -> Self {
+    fn restored(agent: &Agent, settings: CheckSettings, now: Instant) -> Self {
         let checks = agent.local().checks().filter_map(|check| {
-            let spec = Spec::of(Spec::number_in(&check.notes)?);
+            let spec = Spec::of(Spec::number_in(&check.notes)?).under(settings);
             Some((check.id.clone(), Model::restored(spec, check, now)))
         });
-        Self { checks: checks.collect(), ..Self::default() }
+        Self { settings, checks: checks.collect(), ..Self::default() }
     }
 
     /// Replaces the models of checks whose definition has changed.
@@ -132,7 +134,7 @@ impl Host {
             let model = match earlier.get(&check.id).map(|model| model.spec.number) {
                 Some(known) if known == number => earlier.remove(&check.id).expect("it was just found"),
                 known => {
-                    let spec = Spec::of(number);
+                    let spec = Spec::of(number).under(self.settings);
                     let is_fresh = known.is_none() && check.output.is_empty();
                     require!(
                         !is_fresh || [spec.initial_status(), CRITICAL].contains(&check.status.as_str()),
@@ -275,7 +277,7 @@ impl Checker for HealthChecks {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let (agent, now) =
             (world.agent(host).expect("it has just started"), world.hosts[host].clock.local(world.now()));
-        self.hosts.insert(host, Host::restored(agent, now));
+        self.hosts.insert(host, Host::restored(agent, world.hosts[host].check_settings, now));
         Ok(())
     }
 

@@ -15,9 +15,7 @@ use crate::require;
 /// for each update.
 pub(crate) const REPORT: &str = "reported ";
 
-/// The documented size limit of a check's output. The agent's own text may add up to `ADDED_BYTES` on top of this
-/// limit.
-const OUTPUT_BYTES: u64 = 4096;
+/// The number of bytes that the agent's own text may add to the limit on a check's output.
 const ADDED_BYTES: u64 = 160;
 
 /// The expected state of a check. All times are on its agent's clock.
@@ -117,7 +115,10 @@ impl Model {
             _ => return Ok(()),
         };
         self.set_status(status, now);
-        let limit = if options.output_max_size == 0 { OUTPUT_BYTES } else { options.output_max_size.min(OUTPUT_BYTES) };
+        let limit = match options.output_max_size {
+            0 => self.spec.output_bytes,
+            own => own.min(self.spec.output_bytes),
+        };
         require!(
             check.output.contains(&excerpt) && check.output.len() as u64 <= limit + ADDED_BYTES,
             "checks/output",

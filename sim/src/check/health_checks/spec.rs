@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::agent::{CheckDefinition, CheckOptions};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
-use lictor_core::check_run::{CheckKind, Command, Connection};
+use lictor_core::check_run::{CheckKind, CheckSettings, Command, Connection};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
@@ -24,6 +24,9 @@ pub(crate) const SERVICES: [&str; 3] = ["orders", "mailer", "search"];
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The documented default limit on a check's output.
+const OUTPUT_BYTES: u64 = 4096;
+
 /// The default minimum interval between two runs.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -34,6 +37,8 @@ pub(crate) struct Spec {
     /// The definition, without an ID, name or service.
     pub(crate) definition: CheckDefinition,
     pub(crate) source: Source,
+    /// The agent's limit on the output of any check.
+    pub(crate) output_bytes: u64,
 }
 
 /// The source of a check's status.
@@ -85,7 +90,20 @@ impl Spec {
             (definition.script, definition.interval) = ("ignored".to_owned(), MIN_INTERVAL);
         }
         definition.set_options(&options);
-        Self { number, definition, source }
+        Self { number, definition, source, output_bytes: OUTPUT_BYTES }
+    }
+
+    /// Returns the expected behavior on an agent with these settings.
+    pub(crate) fn under(mut self, settings: CheckSettings) -> Self {
+        let is_script = self.is_script();
+        if let (Source::Run { kind, timeout, .. }, Some(default)) = (&mut self.source, settings.default_timeout)
+            && self.definition.timeout.is_zero()
+            && !is_script
+            && !matches!(kind, CheckKind::Udp { .. })
+        {
+            *timeout = default;
+        }
+        Self { output_bytes: settings.output_bytes as u64, ..self }
     }
 
     /// Returns the status of a new check.

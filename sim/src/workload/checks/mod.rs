@@ -87,6 +87,12 @@ struct Settings {
     /// on checks. The setting is ignored with access control.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dense_host: Option<usize>,
+    /// The agents' `check_default_timeout`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    default_timeout_ms: Option<u64>,
+    /// The agents' `check_output_max_size`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    output_bytes: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +114,8 @@ impl Settings {
             scripts: *rng.pick(&[Scripts::All, Scripts::All, Scripts::FromFiles, Scripts::None]),
             most_checks: *rng.pick(&[None, None, Some(2), Some(5)]),
             dense_host: Some(rng.below(60) as usize),
+            default_timeout_ms: *rng.pick(&[None, None, Some(2_000), Some(10_000)]),
+            output_bytes: *rng.pick(&[None, None, Some(256), Some(16_384)]),
         }
     }
 }
@@ -283,6 +291,15 @@ impl Workload for Checks {
         local.script_checks = self.settings.scripts != Scripts::None;
         local.api_scripts =
             if self.settings.scripts == Scripts::FromFiles { ApiScripts::Refused } else { ApiScripts::Allowed };
+    }
+
+    fn prepare(&mut self, world: &mut World) -> CheckOutcome {
+        for host in &mut world.hosts {
+            let settings = &mut host.check_settings;
+            settings.default_timeout = self.settings.default_timeout_ms.map(Duration::from_millis);
+            settings.output_bytes = self.settings.output_bytes.unwrap_or(settings.output_bytes);
+        }
+        Ok(())
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {

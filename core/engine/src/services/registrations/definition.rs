@@ -19,7 +19,7 @@ use crate::api::catalog::{Meta, Service, ServiceAddress, Weights};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::config::{self, ApiScripts};
 use crate::peers::wire;
-use crate::services::check_run::{CheckKind, Command, Connection, OUTPUT_BYTES};
+use crate::services::check_run::{CheckKind, Command, Connection};
 use crate::time::Duration;
 
 /// The default timeout of network checks, such as HTTP and TCP. It is capped at the check's interval.
@@ -261,14 +261,6 @@ fn with_connection_options(kind: CheckKind, check: &CheckDefinition) -> CheckKin
         _ => {}
     }
     if by == Connection::default() { kind } else { CheckKind::Connecting { check: Box::new(kind), by } }
-}
-
-/// Returns the maximum size of a check's output in bytes.
-pub(super) fn output_bytes(check: &CheckDefinition) -> usize {
-    match usize::try_from(check.options().output_max_size).unwrap_or(OUTPUT_BYTES) {
-        0 => OUTPUT_BYTES,
-        bytes => bytes.min(OUTPUT_BYTES),
-    }
 }
 
 /// Returns an error message that describes the missing parts of a check definition, or `None` if the definition is

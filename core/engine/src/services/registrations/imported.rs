@@ -1,5 +1,6 @@
 //! Builds the state files for registrations from a Consul agent, and the runs that rehearse its checks.
 
+use super::check_settings::takes_default_timeout;
 use super::definition::{
     StatusSource, is_state, mark_unprivileged, runs_program, status_source, validate_check, validate_service,
 };
@@ -45,18 +46,28 @@ pub(crate) fn state(id: String, status: String, output: String, until: Duration)
     is_state(&status).then(|| persist_state(&PersistedState { id, status, output, until: Some(until) }))
 }
 
-/// Returns the run that an agent would start for a network check. Returns `None` for all other checks.
-pub(crate) fn network_run(check: &CheckDefinition, options: &Local) -> Option<CheckRun> {
+/// The run that an agent with the default settings would start for a network check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NetworkRun {
+    pub(crate) run: CheckRun,
+    /// Whether `check_default_timeout` would replace the run's timeout.
+    pub(crate) takes_default_timeout: bool,
+}
+
+/// Returns the run of a network check. Returns `None` for all other checks.
+pub(crate) fn network_run(check: &CheckDefinition, options: &Local) -> Option<NetworkRun> {
     match status_source(check, options)? {
         StatusSource::Run(plan) if !runs_program(check, options) => {
-            Some(CheckRun { id: CheckRunId(0), question: plan.kind, timeout: plan.timeout })
+            let takes_default_timeout = takes_default_timeout(check, &plan);
+            let run = CheckRun { id: CheckRunId(0), question: plan.kind, timeout: plan.timeout };
+            Some(NetworkRun { run, takes_default_timeout })
         }
         _ => None,
     }
 }
 
 /// Returns the ID and the [`network_run`] of each valid check in the configuration files.
-pub(crate) fn network_runs_of_files(options: &Local) -> impl Iterator<Item = (String, Option<CheckRun>)> {
+pub(crate) fn network_runs_of_files(options: &Local) -> impl Iterator<Item = (String, Option<NetworkRun>)> {
     let services = options.definitions.services.iter();
     let services = services.filter_map(|service| validate_service(service, options, Origin::File).ok());
     let checks = options.definitions.checks.iter();

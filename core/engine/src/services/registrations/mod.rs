@@ -36,6 +36,7 @@
 //! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |
 //! | `alias.rs`, `other_nodes.rs` | alias checks, which mirror the health of a service or node |
 //! | `schedule.rs` | the times at which checks run and expire |
+//! | `check_settings.rs` | the agent's settings for timeouts and output |
 //! | `check_status.rs` | conversion of a check result into a status and output |
 //! | `sync.rs`, `compare.rs`, `paging.rs`, `item.rs` | anti-entropy |
 //! | `reports.rs` | the results of checks whose token is refused |
@@ -45,6 +46,7 @@
 mod alias;
 mod capacity;
 mod change;
+mod check_settings;
 mod check_status;
 mod compare;
 mod definition;
@@ -102,7 +104,7 @@ use crate::config::{self, Config};
 use crate::disk::file::FileName;
 use crate::id::CheckRunId;
 use crate::rng::Rng;
-use crate::services::check_run::CheckRun;
+use crate::services::check_run::{CheckRun, CheckSettings};
 use crate::time::Instant;
 use capacity::Capacity;
 use first_runs::FirstRuns;
@@ -165,6 +167,7 @@ impl From<RegistrationsOutput> for InternalOutput {
 #[derive(Debug)]
 pub struct Registrations {
     options: config::Local,
+    check_settings: CheckSettings,
     /// The node's entry in the catalog.
     node: Node,
     /// The node's catalog row, as read by the last comparison with the catalog.
@@ -208,6 +211,7 @@ impl Registrations {
             tokens: Tokens::default(),
             enforces_rules: config.acl.is_on() && config.acl.enforced.version_8,
             options,
+            check_settings: CheckSettings::default(),
             registry: Registry::default(),
             capacity: Capacity::default(),
             paging: Paging::default(),

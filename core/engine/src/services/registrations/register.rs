@@ -2,6 +2,7 @@
 
 use super::capacity::OmittedChecks;
 use super::change::Change;
+use super::check_settings::OwnLimits;
 use super::definition::{
     self, ScriptAuthor, StatusSource, ValidService, status_source, validate_check, validate_service,
 };
@@ -205,7 +206,7 @@ impl Registrations {
             self.notify(RegistrationEvent::SeveralKinds { check: definition.id.clone() });
         }
         let deregister_after = definition::deregister_after(&definition, &self.options);
-        let output_bytes = definition::output_bytes(&definition);
+        let limits = OwnLimits::new(&definition, &source);
         let script_author = ScriptAuthor::of(&definition, &self.options, origin);
         let repeats = Thresholds::of(&definition.options());
         let configured = (origin == Origin::File).then(|| Box::new(definition.clone()));
@@ -228,7 +229,7 @@ impl Registrations {
                 deregister_after,
                 persisted_at: None,
                 is_persisted: false,
-                output_bytes,
+                limits,
                 repeats,
                 evidence: Evidence::default(),
                 awaits_first_result: true,

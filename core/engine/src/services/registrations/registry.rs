@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::check_settings::OwnLimits;
 use super::definition::{ScriptAuthor, StatusSource};
 use super::evidence::Evidence;
 use super::repeats::Thresholds;
@@ -9,7 +10,6 @@ use super::size::{ServiceSize, Size};
 use super::sync::folded;
 use crate::api::agent::{CheckDefinition, ServiceDefinition};
 use crate::api::catalog;
-use crate::services::check_run::OUTPUT_BYTES;
 use crate::time::{Duration, Instant};
 
 /// The origin of a registration.
@@ -61,8 +61,7 @@ pub(super) struct Check {
     pub(super) persisted_at: Option<Instant>,
     /// Whether the check has a state file for its status.
     pub(super) is_persisted: bool,
-    /// The maximum size of the check's output in bytes.
-    pub(super) output_bytes: usize,
+    pub(super) limits: OwnLimits,
     /// The thresholds and counters for consecutive results.
     pub(super) repeats: Thresholds,
     /// The time at which the latest result was observed.
@@ -89,7 +88,7 @@ impl Check {
             deregister_after: None,
             persisted_at: None,
             is_persisted: false,
-            output_bytes: OUTPUT_BYTES,
+            limits: OwnLimits::default(),
             repeats: Thresholds::default(),
             evidence: Evidence::default(),
             awaits_first_result: false,

@@ -3,6 +3,7 @@
 
 use super::change::Change;
 use super::definition::{StatusSource, is_state};
+use super::registry::Check;
 use super::schedule::Due;
 use super::startup::RunResult;
 use super::sync::Item;
@@ -28,7 +29,7 @@ impl Registrations {
         }) else {
             return Err(Error::NoTtl(id.to_owned()));
         };
-        let output = check_status::truncate(output, check.output_bytes);
+        let output = check_status::truncate(output, check.limits.output_bytes(self.check_settings));
         check.has_result = true;
         check.evidence.record(status, Some(now));
 
@@ -48,15 +49,17 @@ impl Registrations {
         let Some(id) = self.schedule.finish(run) else { return };
         let Some(check) = self.registry.check_mut(&id) else { return };
         let StatusSource::Run(plan) = &check.source else { return };
+        let timeout = check.limits.timeout(plan, self.check_settings);
         let elapsed = check.evidence.run_started.map_or(Duration::MAX, |started| now.since(started));
-        let was_killed = matches!(result, CheckResult::Exited { code: None, .. }) && elapsed >= plan.timeout;
+        let was_killed = matches!(result, CheckResult::Exited { code: None, .. }) && elapsed >= timeout;
         let has_timed_out = was_killed || result == CheckResult::TimedOut;
         // Only a pause of the agent makes a run outlast its timeout, and that says nothing about the target.
-        self.schedule.note_duration(&id, elapsed.min(plan.timeout), has_timed_out);
+        self.schedule.note_duration(&id, elapsed.min(timeout), has_timed_out);
 
-        let (status, mut output) = check_status::of(&plan.kind, plan.timeout, check.output_bytes, result);
+        let output_bytes = check.limits.output_bytes(self.check_settings);
+        let (status, mut output) = check_status::of(&plan.kind, timeout, output_bytes, result);
         if was_killed {
-            output = check_status::timed_out(plan.timeout, &output);
+            output = check_status::timed_out(timeout, &output);
         }
         check.evidence.record(status, check.evidence.run_started);
         let counts = check.repeats.count(status);
@@ -106,7 +109,7 @@ impl Registrations {
     /// Starts as many due checks as there are free slots.
     pub(super) fn start_check_runs(&mut self, now: Instant) {
         while let Some((id, check)) = self.schedule.start_next(now, self.options.probes) {
-            let Some(StatusSource::Run(plan)) = self.registry.check(&check).map(|check| &check.source) else {
+            let Some(Check { source: StatusSource::Run(plan), limits, .. }) = self.registry.check(&check) else {
                 self.schedule.finish(id);
                 continue;
             };
@@ -116,7 +119,7 @@ impl Registrations {
                 self.refuse_run(now, &check, &error);
                 continue;
             }
-            let (kind, timeout) = (plan.kind.clone(), plan.timeout);
+            let (kind, timeout) = (plan.kind.clone(), limits.timeout(plan, self.check_settings));
             if let Some(check) = self.registry.check_mut(&check) {
                 check.evidence.run_started = Some(now);
             }
@@ -148,6 +151,7 @@ impl Registrations {
     }
 
     fn update_entry(&mut self, now: Instant, id: &str, status: &str, output: String) {
+        let output = if self.check_settings.discards_output { String::new() } else { output };
         let Some(output) = self.check(id).map(|old| self.fit_text(&old.output, output)) else { return };
         let interval = self.options.output_interval;
         let changed = |output| RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned(), output };
