@@ -1,7 +1,8 @@
-//! `lictor services`: registers services with an agent, and deregisters them.
+//! `lictor services`: registers services with an agent, and updates and deregisters them.
 
 mod deregister;
 mod register;
+mod update;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,15 +13,16 @@ use lictor_agent::service_files::{self, ServiceInFile};
 use crate::error::{self, CommandError};
 use crate::line::{one_line, printable};
 
-/// Registers and deregisters services
+/// Registers, updates and deregisters services
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
     disable_help_subcommand = true,
-    long_about = "Registers services with an agent, and deregisters them. To list services, use lictor catalog\n\
-                  services.\n\n    \
+    long_about = "Registers services with an agent, and updates and deregisters them. To list services, use\n\
+                  lictor catalog services.\n\n    \
                   $ lictor services register -name=web -port=8080\n    \
                   $ lictor services register web.json\n    \
+                  $ lictor services update -id=web -add-tag=canary\n    \
                   $ lictor services deregister -id=web"
 )]
 pub(crate) struct Args {
@@ -31,12 +33,14 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Commands {
     Register(register::Args),
+    Update(update::Args),
     Deregister(deregister::Args),
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
     error::status(match args.command {
         Commands::Register(args) => register::run(args),
+        Commands::Update(args) => update::run(args),
         Commands::Deregister(args) => deregister::run(args),
     })
 }

@@ -109,7 +109,7 @@ fn port(text: &str) -> Result<u16, String> {
 }
 
 /// Parses `key=value`.
-fn pair(text: &str) -> Result<(String, String), String> {
+pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("expected key=value")?;
     Ok((key.to_owned(), value.to_owned()))
 }

@@ -7,7 +7,7 @@ use std::ptr::fn_addr_eq;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use lictor_core::api::acl::Permission;
-use lictor_core::api::{self, Reply};
+use lictor_core::api::{self, Extensions, Reply};
 
 use crate::json_limits::check_json_limits;
 use crate::params::Params;
@@ -132,12 +132,12 @@ impl Form<'_> {
 
     /// Returns a call to the datacenter selected by `?dc`.
     pub(crate) fn call(&self, request: impl Into<api::Request>, shape: Shape) -> Parsing {
-        Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: self.params.datacenter(), shape }))
+        Ok(Parsed::Call(ApiCall::new(request, self.params.datacenter(), shape)))
     }
 
     /// Returns a call to the local agent, regardless of `?dc`.
     pub(crate) fn call_here(&self, request: impl Into<api::Request>, shape: Shape) -> Parsing {
-        Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: None, shape }))
+        Ok(Parsed::Call(ApiCall::new(request, None, shape)))
     }
 }
 
@@ -208,6 +208,14 @@ pub struct ApiCall {
     /// The target datacenter, or `None` for the agent's datacenter.
     pub(crate) datacenter: Option<String>,
     pub(crate) shape: Shape,
+    pub(crate) extensions: Extensions,
+}
+
+impl ApiCall {
+    #[inline]
+    pub(crate) fn new(request: impl Into<api::Request>, datacenter: Option<String>, shape: Shape) -> Self {
+        Self { request: request.into(), datacenter, shape, extensions: Extensions::default() }
+    }
 }
 
 /// The format in which a reply is converted to an HTTP response.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
-use lictor_core::api::{Call, Consistency, Extensions, Reply, Request, Response, refined};
+use lictor_core::api::{Call, Consistency, Extensions, Reply, Request, Response, ServiceUpdate, refined};
 
 use crate::body_writer::Room;
 use crate::cache_headers;
@@ -14,12 +14,13 @@ use crate::options::Options;
 use crate::respond::respond;
 use crate::response::{HttpResponse, Layout, Refusal, Target};
 
-/// An HTTP request that has been translated into an agent call. Send [`call`](Self::call) to the agent, and pass the
-/// reply to [`respond`](Self::respond).
+/// An HTTP request that has been translated into an agent call. Send [`call`](Self::call) to the agent, with its
+/// [`extensions`](Self::extensions), and pass the reply to [`respond`](Self::respond).
 #[derive(Clone, Debug)]
 pub struct Question {
     /// The call to the agent.
     pub call: Call,
+    pub(crate) extensions: Extensions,
     pub(crate) shape: Shape,
     pub(crate) layout: Layout,
     /// The datacenter name to show in each record of the response.
@@ -61,11 +62,26 @@ impl PartialEq for Question {
     fn eq(&self, other: &Self) -> bool {
         (self.shape, self.layout) == (other.shape, other.layout)
             && self.call == other.call
+            && self.extensions == other.extensions
             && self.datacenter == other.datacenter
     }
 }
 
 impl Question {
+    /// Returns the extensions to send beside the call.
+    #[must_use]
+    #[inline]
+    pub const fn extensions(&self) -> &Extensions {
+        &self.extensions
+    }
+
+    /// Returns the estimated memory of the call and its extensions in bytes.
+    #[must_use]
+    #[inline]
+    pub fn memory_size(&self) -> usize {
+        self.call.memory_size() + self.extensions.service_update().map_or(0, ServiceUpdate::memory_size)
+    }
+
     /// Converts the agent's reply into a complete HTTP response.
     #[must_use]
     pub fn respond(&self, mut reply: Reply) -> HttpResponse {

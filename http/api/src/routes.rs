@@ -97,6 +97,9 @@ pub(crate) static SUBJECTS: Table = &[
     ("Agent services and checks", &[
         row("PUT", "agent/service/register", service::register, "replace-existing-checks", "`service:write`", "guide/services.md#registration",
             "Registers or updates a [service](#service-fields) on this agent."),
+        row("PUT", "agent/service-update/<ID>", service::update, "", "`service:write`†", "guide/services.md#updating-a-service",
+            "Changes the [tags, metadata or weights](#service-update-fields) of a service on this agent, and leaves its \
+             checks alone. Returns 404 if the service does not exist."),
         row("PUT", "agent/service/deregister/<ID>", service::deregister, "", "`service:write`†", "guide/services.md#registration",
             "Removes a service and its checks."),
         row("PUT", "agent/service/maintenance/<ID>", service::maintain, "enable reason", "`service:write`†", "guide/services.md#checks",

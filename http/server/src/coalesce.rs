@@ -23,7 +23,7 @@ use futures_util::{FutureExt as _, stream};
 use lictor_api::body_writer::{LongBody, Room};
 use lictor_api::{Question, ReadHeaders};
 use lictor_core::api::kv::Entries;
-use lictor_core::api::{Call, Extensions, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
+use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
 use lictor_core::id::Index;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -249,7 +249,7 @@ impl Coalescer {
             is_write = lictor_api::audit::is_write(&call.request);
             call
         };
-        let (mut reply, extensions) = self.call.call_with(call, Extensions::default()).await;
+        let (mut reply, extensions) = self.call.call_with(call, question.extensions().clone()).await;
         let headers = question.unwrap_reply_with(&mut reply, &extensions);
         let mut response = match self.respond_inline(&mut question, &reply) {
             Some(response) => response,

@@ -89,6 +89,12 @@ impl Cluster {
         self.start_call(host, call, |ask| ask)
     }
 
+    /// Sends a call like [`call_with`](Self::call_with), with extensions beside it.
+    #[track_caller]
+    pub fn call_extended(&mut self, host: u64, call: Call, extensions: lictor_core::api::Extensions) -> CallId {
+        self.start_call(host, call, |ask| ask.extended(extensions))
+    }
+
     /// Sends a call like [`call_with`](Self::call_with), and asks for its [attribution](Self::take_attribution).
     #[track_caller]
     pub fn call_audited(&mut self, host: u64, call: Call) -> CallId {
@@ -101,7 +107,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn start_call(&mut self, host: u64, call: Call, adjust: fn(Ask) -> Ask) -> CallId {
+    fn start_call(&mut self, host: u64, call: Call, adjust: impl FnOnce(Ask) -> Ask) -> CallId {
         assert!(self.is_running(host), "no agent is running on host {host}");
         let effects = Effect::of(&call.request);
         let ask = adjust(self.classify(index(host), call));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use lictor_core::api::audit::Attribution;
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::session::Request as Sessions;
-use lictor_core::api::{Call, Consistency, Reply, Request, Response};
+use lictor_core::api::{Call, Consistency, Extensions, Reply, Request, Response};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::{Incoming, Input};
@@ -39,6 +39,8 @@ pub struct Ask {
     attribution: Option<Attribution>,
     /// An optional replacement for `call`. The agent receives the replacement, while checkers still see the original.
     served: Option<Box<Call>>,
+    /// The extensions that the agent receives beside the call.
+    extensions: Extensions,
 }
 
 impl Ask {
@@ -61,6 +63,7 @@ impl Ask {
             may_go_remote: false,
             attribution: None,
             served: None,
+            extensions: Extensions::default(),
         }
     }
 
@@ -94,6 +97,11 @@ impl Ask {
     /// see the original call.
     pub(crate) fn served_as(self, call: Call) -> Self {
         Self { served: Some(Box::new(call)), ..self }
+    }
+
+    /// Sends extensions beside the call.
+    pub(crate) fn extended(self, extensions: Extensions) -> Self {
+        Self { extensions, ..self }
     }
 
     /// Asks the agent for the call's attribution, as the audit log does.
@@ -187,9 +195,21 @@ pub struct OpenCall {
     pub(crate) attribution: Option<Attribution>,
     /// The call that the agent receives, if it differs from `call`.
     served: Option<Box<Call>>,
+    /// The extensions that the agent receives beside the call.
+    pub(crate) extensions: Extensions,
 }
 
 impl OpenCall {
+    /// Describes the request in the terms of the HTTP API.
+    fn describe_request(&self) -> String {
+        match (&self.call.request, self.extensions.service_update()) {
+            (Request::Agent(lictor_core::api::agent::Request::RegisterService(service)), Some(update)) => {
+                format!("PUT /v1/agent/service-update/{} with {update:?}", service.id)
+            }
+            _ => request::call(&self.call),
+        }
+    }
+
     /// Returns the oldest index that a read is allowed to reflect. For a stale read, this is 0.
     #[must_use]
     pub fn low(&self) -> Index {
@@ -290,6 +310,7 @@ impl World {
             may_go_remote,
             attribution,
             served,
+            extensions,
         } = ask;
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
@@ -331,6 +352,7 @@ impl World {
             is_hostile,
             attribution,
             served,
+            extensions,
         };
         log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
         let may_go_remote = may_go_remote && matches!(caller, Caller::Workload(_));
@@ -371,7 +393,7 @@ impl World {
             Some(token) => format!(", with the token {token}"),
             None => ", without a token".to_owned(),
         };
-        format!("{who} at {}{through}{token}: {}", name(*host), request::call(call))
+        format!("{who} at {}{through}{token}: {}", name(*host), open.describe_request())
     }
 
     /// Logs the end of a call, including the client's full response.
@@ -435,13 +457,12 @@ impl World {
             return;
         }
         let call = call.clone();
-        if open.attribution.is_some() {
-            self.feed(
-                host,
-                Incoming::ExtendedCall(id, Box::new(call), lictor_core::api::Extensions::default().audited()),
-            );
-        } else {
+        let extensions = open.extensions.clone();
+        let extensions = if open.attribution.is_some() { extensions.audited() } else { extensions };
+        if extensions.is_empty() {
             self.feed(host, Input::Call { id, call });
+        } else {
+            self.feed(host, Incoming::ExtendedCall(id, Box::new(call), extensions));
         }
     }
 
@@ -570,7 +591,7 @@ fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String 
         "{why}\n    call {id} by client {client} on {}{token} (started at {invoked}, when clients had already seen \
          index {floor}): {} -> {}",
         name(*host),
-        request::call(call),
+        open.describe_request(),
         describe_answer(answer)
     );
     let subjects = [Subject::Host(*host), Subject::Call(id)].into_iter().chain(subjects_of(&call.request));

@@ -145,6 +145,12 @@ impl Live {
         self.api.translate(request, Peer::local())
     }
 
+    /// Sends the call of an HTTP request to an agent. Returns `None` if the agent is down.
+    pub(super) fn ask(&mut self, host: u64, question: &lictor_api::Question) -> Option<CallId> {
+        let (call, extensions) = (question.call.clone(), question.extensions().clone());
+        self.cluster.is_running(host).then(|| self.cluster.call_extended(host, call, extensions))
+    }
+
     /// Sends a call to an agent. Returns `None` if the agent is down.
     pub(super) fn send(&mut self, host: u64, call: Call) -> Option<CallId> {
         self.cluster.is_running(host).then(|| self.cluster.call_with(host, call))

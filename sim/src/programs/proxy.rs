@@ -323,7 +323,7 @@ impl Open {
                 Stage::Silent
             }
             (_, Some(reply)) => self.handle_reply(parts, &question, reply),
-            (_, None) => match parts.live.send(parts.live.host_of(self.request.copy), question.call.clone()) {
+            (_, None) => match parts.live.ask(parts.live.host_of(self.request.copy), &question) {
                 Some(call) => Stage::Sent(question, call),
                 None => Stage::Broken("connection closed"),
             },

@@ -94,13 +94,13 @@ use services::Services;
 use storage::Storage;
 use uuid::Uuid;
 
-use crate::api::{Error, Extensions};
+use crate::api::{Call, Error, Extensions, Request, agent};
 use crate::config::{AllowedNetworks, Config};
 use crate::gossip::Gossip;
 use crate::id::{CallId, PeerId, Term, WriteSeq};
 use crate::io::{Incoming, Input, Outgoing};
 use crate::peers::packet::Header;
-use crate::peers::rpc::Body;
+use crate::peers::rpc::{Body, Envelope};
 use crate::raft::{InitialState, Raft, Status};
 use crate::rare::Odds;
 use crate::recovery::{Recovered, bootstrap};
@@ -317,7 +317,9 @@ impl Agent {
                 if extensions.is_audited() {
                     self.calls.audited.entry(Caller::Client(id)).or_default();
                 }
-                self.dispatch(now, Input::Call { id, call: *call }, None);
+                let is_registration = matches!(call.request, Request::Agent(agent::Request::RegisterService(_)));
+                let service_update = extensions.into_service_update().filter(|_| is_registration);
+                self.dispatch_call(now, id, *call, Arrival { service_update, ..Arrival::default() });
             }
             Incoming::Inspection(inspection) => {
                 self.cx.now = self.cx.now.max(now);
@@ -352,18 +354,28 @@ impl Agent {
         }
     }
 
-    fn dispatch(&mut self, now: Instant, input: Input, header: Option<&Header>) {
-        let now = self.cx.now.max(now);
-        self.cx.now = now;
+    /// Opens the batch for an input, and returns the agent's time.
+    ///
+    /// Most inputs of a busy agent are client calls and forwarded calls. These inputs defer the timers, which then run once
+    /// per batch instead of once per input.
+    fn begin_input(&mut self, now: Instant, defers_timers: bool) -> Instant {
+        self.cx.now = self.cx.now.max(now);
         self.open_batch = true;
-        // Most inputs of a busy agent are client calls and forwarded calls. For these inputs, run the timers once per
-        // batch instead of once per input.
-        self.timers_deferred = match &input {
-            Input::Message(envelope) => matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. }),
-            input => matches!(input, Input::Call { .. }),
-        };
+        self.timers_deferred = defers_timers;
+        self.cx.now
+    }
+
+    fn dispatch_call(&mut self, now: Instant, id: CallId, call: Call, arrival: Arrival) {
+        self.begin_input(now, true);
+        self.admit(Caller::Client(id), call, arrival);
+        self.perform_actions();
+    }
+
+    fn dispatch(&mut self, now: Instant, input: Input, header: Option<&Header>) {
+        let is_forwarding = |envelope: &Envelope| matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. });
+        let now = self.begin_input(now, matches!(&input, Input::Message(envelope) if is_forwarding(envelope)));
         match input {
-            Input::Call { id, call } => self.admit(Caller::Client(id), call, Arrival::default()),
+            Input::Call { id, call } => return self.dispatch_call(now, id, call, Arrival::default()),
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
             Input::Message(envelope) => self.handle_message(envelope, header),
             Input::Datagram { from, bytes } => self.membership.gossip.handle_datagram(now, from, &bytes),

@@ -1,12 +1,12 @@
 //! The opaque value that travels beside a call and its reply.
 
-use super::Response;
 use super::audit::Attribution;
+use super::{Response, ServiceUpdate};
 
 /// Additional data beside a [`Call`](super::Call) or a [`Reply`](super::Reply), whose types cannot gain fields.
 ///
 /// A driver passes the value on without looking into it. A driver that drops it still gets the ordinary reply to each
-/// call. An empty value allocates nothing.
+/// call, but cannot [update a service](ServiceUpdate). An empty value allocates nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extensions(Option<Box<Fields>>);
 
@@ -15,6 +15,7 @@ pub struct Extensions(Option<Box<Fields>>);
 struct Fields {
     // Beside a call.
     is_audited: bool,
+    service_update: Option<Box<ServiceUpdate>>,
 
     // Beside a reply.
     attribution: Option<Attribution>,
@@ -49,6 +50,23 @@ impl Extensions {
     #[inline]
     pub fn is_audited(&self) -> bool {
         self.0.as_ref().is_some_and(|fields| fields.is_audited)
+    }
+
+    /// Turns a call with [`ServiceUpdate::request`] into that update. Any other call ignores the update.
+    #[must_use]
+    pub fn with_service_update(self, update: ServiceUpdate) -> Self {
+        self.with(|fields| fields.service_update = Some(Box::new(update)))
+    }
+
+    /// Returns the update of a service that a call makes.
+    #[must_use]
+    #[inline]
+    pub fn service_update(&self) -> Option<&ServiceUpdate> {
+        self.0.as_ref()?.service_update.as_deref()
+    }
+
+    pub(crate) fn into_service_update(self) -> Option<Box<ServiceUpdate>> {
+        self.0?.service_update
     }
 
     /// Adds the attribution to the reply of an audited call.

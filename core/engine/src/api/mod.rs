@@ -30,6 +30,7 @@ pub mod prepared;
 pub mod rate_limit;
 pub mod refined;
 mod service;
+mod service_update;
 pub mod session;
 pub mod snapshot;
 pub mod status;
@@ -46,6 +47,7 @@ pub(crate) use footprint::footprint;
 pub(crate) use kind::{Kind, Source};
 
 pub use self::extensions::Extensions;
+pub use self::service_update::ServiceUpdate;
 pub use crate::error::{Error, EventFilter};
 use crate::id::{Index, SessionId};
 use crate::time::Duration;

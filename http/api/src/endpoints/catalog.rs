@@ -42,7 +42,7 @@ pub(crate) fn deregister(form: Form<'_>) -> Parsing {
 fn write(request: Request, datacenter: &str, form: Form<'_>) -> Parsing {
     let named = Some(datacenter.to_ascii_lowercase()).filter(|name| !name.is_empty());
     let datacenter = named.or_else(|| form.params.datacenter());
-    Ok(Parsed::Call(ApiCall { request: request.into(), datacenter, shape: Shape::Json }))
+    Ok(Parsed::Call(ApiCall::new(request, datacenter, Shape::Json)))
 }
 
 pub(crate) fn datacenters(form: Form<'_>) -> Parsing {

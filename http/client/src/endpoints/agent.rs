@@ -75,6 +75,12 @@ impl Agent<'_> {
         self.0.put("agent/service/register").json(service).done().await
     }
 
+    /// Changes the tags, metadata or weights of a service instance, and leaves its checks alone. Fails with status 404 if
+    /// the instance does not exist. Consul does not have this endpoint.
+    pub async fn update_service(self, id: &str, update: &ServiceUpdate) -> Result<()> {
+        self.0.put(format!("agent/service-update/{id}")).json(update).done().await
+    }
+
     /// Removes a service instance and its checks.
     pub async fn deregister_service(self, id: &str) -> Result<()> {
         self.0.put(format!("agent/service/deregister/{id}")).done().await
@@ -151,6 +157,56 @@ impl Query<Vec<Member>> {
     /// Includes the Lictor-specific tags, such as the protocol versions.
     pub fn all_tags(self) -> Self {
         self.param("all-tags", 1)
+    }
+}
+
+/// A change to a registered service instance. Whatever the update does not mention stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[must_use]
+pub struct ServiceUpdate {
+    add_tags: Vec<String>,
+    remove_tags: Vec<String>,
+    set_meta: BTreeMap<String, String>,
+    remove_meta: Vec<String>,
+    weights: BTreeMap<&'static str, u16>,
+}
+
+impl ServiceUpdate {
+    /// Adds a tag, unless the instance has it already.
+    pub fn add_tag(mut self, tag: impl Into<String>) -> Self {
+        self.add_tags.push(tag.into());
+        self
+    }
+
+    /// Removes a tag.
+    pub fn remove_tag(mut self, tag: impl Into<String>) -> Self {
+        self.remove_tags.push(tag.into());
+        self
+    }
+
+    /// Adds or overwrites a metadata key.
+    pub fn set_meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.set_meta.insert(key.into(), value.into());
+        self
+    }
+
+    /// Removes a metadata key.
+    pub fn remove_meta(mut self, key: impl Into<String>) -> Self {
+        self.remove_meta.push(key.into());
+        self
+    }
+
+    /// Sets the weight in DNS while all checks pass.
+    pub fn passing_weight(mut self, weight: u16) -> Self {
+        self.weights.insert("Passing", weight);
+        self
+    }
+
+    /// Sets the weight in DNS while a check has a warning.
+    pub fn warning_weight(mut self, weight: u16) -> Self {
+        self.weights.insert("Warning", weight);
+        self
     }
 }
 

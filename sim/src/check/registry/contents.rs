@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
-use lictor_core::api::catalog::{Check, Service, ServiceAddress};
+use lictor_core::api::catalog::{Check, Service, ServiceAddress, ServiceDetails};
 use lictor_core::api::health::CRITICAL;
+use lictor_core::api::{self, ServiceUpdate};
 
 use super::{NODE_CHECKS, REPORT, SERVICE_NAMES, SHORT_TTL};
+use crate::kernel::OpenCall;
 
 const NODE_MAINTENANCE: &str = "_node_maintenance";
 const MAINTENANCE: &str = "maintenance";
@@ -19,6 +21,27 @@ pub(super) struct Contents {
     pub(super) checks: BTreeMap<String, Check>,
     /// The IDs of the checks that have had no update since the agent started.
     pub(super) restored: BTreeSet<String>,
+}
+
+/// A client's request, with the update of a service that it may carry.
+#[derive(Clone, Debug)]
+pub(crate) struct Operation {
+    pub(crate) request: Request,
+    pub(crate) update: Option<ServiceUpdate>,
+}
+
+impl From<Request> for Operation {
+    fn from(request: Request) -> Self {
+        Self { request, update: None }
+    }
+}
+
+impl Operation {
+    /// Returns the operation of a call about an agent.
+    pub(crate) fn from_call(open: &OpenCall) -> Option<Self> {
+        let api::Request::Agent(request) = &open.call.request else { return None };
+        Some(Self { request: request.clone(), update: open.extensions.service_update().cloned() })
+    }
 }
 
 /// The result of a request that succeeds.
@@ -69,10 +92,13 @@ impl Contents {
     }
 
     /// Returns the effect of a request, or `None` if the request needs a service or check that does not exist.
-    pub(super) fn after(&self, request: &Request) -> Option<Effect> {
+    pub(super) fn after(&self, Operation { request, update }: &Operation) -> Option<Effect> {
         let mut effect = Effect { contents: self.clone(), services: Vec::new(), checks: Vec::new() };
         match request {
-            Request::RegisterService(definition) => drop(effect.define_service(definition)),
+            Request::RegisterService(definition) => match update {
+                Some(update) => effect.update_service(self.services.get(&definition.id)?.clone(), update),
+                None => drop(effect.define_service(definition)),
+            },
             Request::ReplaceService(definition) => {
                 let id = effect.define_service(definition);
                 let defined = effect.checks.clone();
@@ -180,6 +206,31 @@ impl Effect {
             self.define_check(check, previous.as_ref());
         }
         id
+    }
+
+    fn update_service(&mut self, mut service: Service, update: &ServiceUpdate) {
+        let mut tags = update.tags.clone().or_else(|| service.tags.clone()).unwrap_or_default();
+        tags.retain(|tag| !update.remove_tags.contains(tag));
+        for tag in &update.add_tags {
+            if !tags.contains(tag) {
+                tags.push(tag.clone());
+            }
+        }
+        if service.tags.is_some() || !tags.is_empty() {
+            service.tags = Some(tags);
+        }
+
+        service.meta = update.meta.clone().unwrap_or(service.meta);
+        service.meta.retain(|key, _| !update.remove_meta.contains(key));
+        service.meta.extend(update.set_meta.clone());
+
+        let details = service.details.get_or_insert_default();
+        details.weights.passing = update.passing_weight.unwrap_or(details.weights.passing);
+        details.weights.warning = update.warning_weight.unwrap_or(details.weights.warning);
+        service.details.take_if(|details| **details == ServiceDetails::default());
+
+        self.services.push(service.id.clone());
+        self.contents.insert_service(service);
     }
 
     /// Registers a check, with the status of `previous` if given. Returns `None` if the check's service is missing.

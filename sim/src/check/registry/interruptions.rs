@@ -12,7 +12,7 @@ use lictor_core::registrations::Registrations;
 use lictor_core::state_file::{FOLDER, UNFINISHED};
 
 use super::SERVICE_NAMES;
-use super::contents::Contents;
+use super::contents::{Contents, Operation};
 use crate::check::health_checks::stored::restore;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
@@ -59,7 +59,7 @@ impl Host {
     }
 
     /// Records the state after the first of two changes, which the agent may leave within one step.
-    fn record_after(&mut self, local: &Registrations, request: &agent::Request) {
+    fn record_after(&mut self, local: &Registrations, request: &Operation) {
         let Some(effect) = Contents::new(local.services(), local.checks()).after(request) else { return };
         for id in effect.contents.services.keys() {
             let checks = effect.contents.checks.values().filter(|check| check.service_id == *id);
@@ -92,7 +92,7 @@ impl Checker for Interruptions {
     }
 
     fn handle_call(&mut self, world: &mut World, id: CallId, open: &OpenCall) -> CheckOutcome {
-        let (Request::Agent(request), Some(agent)) = (&open.call.request, world.agent(open.host)) else {
+        let (Some(request), Some(agent)) = (Operation::from_call(open), world.agent(open.host)) else {
             return Ok(());
         };
         let known = self.hosts.entry(open.host).or_default();
@@ -100,9 +100,9 @@ impl Checker for Interruptions {
 
         let is_companion = |call: &OpenCall| (call.host, call.invoked) == (open.host, open.invoked);
         for (other_id, call) in world.open_calls().filter(|(other, call)| *other != id && is_companion(call)) {
-            if let Request::Agent(other) = &call.call.request {
-                known.record_after(agent.local(), request);
-                known.record_after(agent.local(), other);
+            if let Some(other) = Operation::from_call(call) {
+                known.record_after(agent.local(), &request);
+                known.record_after(agent.local(), &other);
                 self.overlapping.extend([id, other_id]);
             }
         }

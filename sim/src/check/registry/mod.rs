@@ -24,6 +24,7 @@ use lictor_core::registrations::Registrations;
 use super::CheckOutcome;
 use crate::require;
 use crate::tally::exempts;
+pub(crate) use contents::Operation;
 use contents::{Contents, Effect};
 
 /// The names of the services that the model covers.
@@ -105,9 +106,9 @@ fn difference(actual: &Contents, expected: &Contents, before: &Contents) -> Opti
 
 impl Registry {
     /// Records that the client sends a request. Earlier requests must no longer be able to take effect.
-    pub(crate) fn send(&mut self, local: &Registrations, request: &Request) {
+    pub(crate) fn send(&mut self, local: &Registrations, operation: &Operation) {
         let before = self.observe(local);
-        self.expect(&before, request);
+        self.expect(&before, operation);
         self.before = Some(before);
     }
 
@@ -121,11 +122,11 @@ impl Registry {
     }
 
     /// Records that a request may take effect on the contents `before`. Returns the contents after it.
-    fn expect(&mut self, before: &Contents, request: &Request) -> Option<Contents> {
-        if let Request::UpdateCheck { id, status, output } = request {
+    fn expect(&mut self, before: &Contents, operation: &Operation) -> Option<Contents> {
+        if let Request::UpdateCheck { id, status, output } = &operation.request {
             self.reports.entry(id.clone()).or_default().insert((status.clone(), output.clone()));
         }
-        let effect = before.after(request)?;
+        let effect = before.after(operation)?;
         self.write(&effect, false);
         Some(effect.contents)
     }
@@ -155,17 +156,18 @@ impl Registry {
     pub(crate) fn check_reply(
         &mut self,
         local: Option<&Registrations>,
-        request: &Request,
+        operation: &Operation,
         reply: &Reply,
         may_hide: bool,
     ) -> CheckOutcome {
         let Some(before) = self.before.take() else { return Ok(()) };
-        let effect = before.after(request);
+        let request = &operation.request;
+        let effect = before.after(operation);
         require!(
             fits(reply, effect.as_ref()),
             "registration/finds-objects",
             [],
-            "replied {reply:?} to {request:?}, but had {before:?}"
+            "replied {reply:?} to {operation:?}, but had {before:?}"
         );
         if let (Some(effect), Ok(_)) = (&effect, reply) {
             self.write(effect, true);
@@ -191,7 +193,7 @@ impl Registry {
             wrong.is_none(),
             "registration/matches-model",
             [],
-            "replied {reply:?} to {request:?}, and {}",
+            "replied {reply:?} to {operation:?}, and {}",
             wrong.unwrap_or_default()
         );
         Ok(())

@@ -143,9 +143,7 @@ fn send(
         return None;
     }
     match live.translate(request) {
-        Translation::Ask(question) => {
-            Some(Open { host, call: live.send(host, question.call.clone())?, question, responder })
-        }
+        Translation::Ask(question) => Some(Open { host, call: live.ask(host, &question)?, question, responder }),
         Translation::Respond(response) | Translation::Unsupported(response) => {
             delayed.respond(live, host, responder, response);
             None

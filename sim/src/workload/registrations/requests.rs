@@ -1,12 +1,13 @@
 //! Generates requests about an agent's own services and TTL checks.
 
+use lictor_core::api::ServiceUpdate;
 use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::check::registry::{NODE_CHECKS, REPORT, SERVICE_NAMES, SHORT_TTL};
+use crate::check::registry::{NODE_CHECKS, Operation, REPORT, SERVICE_NAMES, SHORT_TTL};
 use crate::kernel::rng::RngExt as _;
 use crate::workload::existing::any;
 use crate::workload::records::{self, rarely, text};
@@ -32,19 +33,41 @@ pub(super) struct Draw<'a> {
 }
 
 impl Draw<'_> {
-    pub(super) fn request(&mut self) -> Request {
+    pub(super) fn request(&mut self) -> Operation {
         let service = *self.rng.pick(&SERVICES);
         self.request_about(service, ALL_KINDS)
     }
 
     /// Generates two changes, which mostly concern the same service.
-    pub(super) fn two_changes(&mut self) -> [Request; 2] {
+    pub(super) fn two_changes(&mut self) -> [Operation; 2] {
         let first = *self.rng.pick(&SERVICES);
         let second = if self.rng.one_in(4) { *self.rng.pick(&SERVICES) } else { first };
         [first, second].map(|service| self.request_about(service, CHANGES))
     }
 
-    fn request_about(&mut self, (id, name): (&str, &str), kinds: u64) -> Request {
+    fn request_about(&mut self, (id, name): (&str, &str), kinds: u64) -> Operation {
+        if self.rng.one_in(8) {
+            return Operation { request: ServiceUpdate::request(id), update: Some(self.update()) };
+        }
+        self.plain_request(id, name, kinds).into()
+    }
+
+    fn update(&mut self) -> ServiceUpdate {
+        let mut update = ServiceUpdate::default();
+        update.tags = records::tags(self.rng).filter(|_| self.rng.one_in(4));
+        update.add_tags = records::tags(self.rng).unwrap_or_default();
+        update.remove_tags = records::tags(self.rng).unwrap_or_default();
+        update.remove_tags.retain(|tag| !update.add_tags.contains(tag));
+        update.meta = self.rng.one_in(4).then(|| records::meta(self.rng, 2));
+        update.set_meta = records::meta(self.rng, 3);
+        update.remove_meta = records::meta(self.rng, 3).into_keys().collect();
+        update.remove_meta.retain(|key| !update.set_meta.contains_key(key));
+        update.passing_weight = *self.rng.pick(&[None, None, Some(1), Some(7)]);
+        update.warning_weight = *self.rng.pick(&[None, None, Some(0), Some(1)]);
+        update
+    }
+
+    fn plain_request(&mut self, id: &str, name: &str, kinds: u64) -> Request {
         let reason = rarely(self.rng, 2, &["work", "repairs"]);
         match self.rng.below(kinds) {
             0..5 => Request::RegisterService(self.service(id, name)),

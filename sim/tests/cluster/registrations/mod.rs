@@ -7,6 +7,7 @@ mod permissions;
 mod reports;
 mod restarts;
 mod tokens;
+mod updates;
 mod visibility;
 
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};

@@ -195,6 +195,7 @@ impl Calls {
             write,
             is_report,
             author,
+            service_update,
             rate_charge,
         } = new;
         let ticket = self.last.next();
@@ -219,6 +220,7 @@ impl Calls {
             write,
             is_report,
             author: author.map(Box::new),
+            service_update,
             awaits_catalog: false,
             settle_until: None,
             download: None,

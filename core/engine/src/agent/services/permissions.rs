@@ -9,6 +9,7 @@
 //! registration can reveal that an object exists, because it cannot succeed if the ID is taken.
 
 use super::Services;
+use crate::agent::calls::OpenCall;
 use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
 use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, Request};
@@ -48,9 +49,15 @@ impl Services {
     ///
     /// # Errors
     /// Fails with an error that names the missing rule.
-    pub(crate) fn check_access(&self, config: &Config, request: &Request, authority: &Authority) -> Result<(), Error> {
-        let Request::Agent(request) = request else { return Ok(()) };
-        self.permissions(config, authority).check(request).map(drop)
+    pub(crate) fn check_access(&self, config: &Config, open: &OpenCall, authority: &Authority) -> Result<(), Error> {
+        let permissions = self.permissions(config, authority);
+        match &open.call.request {
+            Request::Agent(agent::Request::RegisterService(service)) if open.service_update.is_some() => {
+                permissions.update_service(&service.id).map(drop)
+            }
+            Request::Agent(request) => permissions.check(request).map(drop),
+            _ => Ok(()),
+        }
     }
 
     pub(super) const fn permissions<'a>(&'a self, config: &'a Config, authority: &'a Authority) -> Permissions<'a> {
@@ -91,6 +98,17 @@ impl Permissions<'_> {
             _ => {}
         }
         Ok(Target::Accessible)
+    }
+
+    /// Authorizes an update of the service with this ID, like a registration that keeps the service's name.
+    pub(super) fn update_service(&self, id: &str) -> Result<Target, Error> {
+        if !self.authority.has_version_8() {
+            return Ok(Target::Accessible);
+        }
+        match self.service(id, Access::Write)? {
+            Target::Accessible => self.replace_services(id).map(|()| Target::Accessible),
+            Target::Unknown => Ok(Target::Unknown),
+        }
     }
 
     fn register_service(&self, definition: &ServiceDefinition) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::api::health::{CRITICAL, PASSING, SERVER_SERVICE, WARNING};
-use crate::api::{Call, Error, Reply, Response, agent, catalog};
+use crate::api::{Call, Error, Reply, Response, ServiceUpdate, agent, catalog};
 use crate::config::Config;
 use crate::disk::file::JobOutcome;
 use crate::id::Ticket;
@@ -63,18 +63,46 @@ impl Services {
             {
                 unknown(&cx.config, request)
             }
-            request => match self.change(cx.now, request, token) {
-                Ok(change) => {
-                    if self.registrations.store(change, Some(ticket)) {
-                        self.begin_writes(cx);
-                        return Served::Later(None);
-                    }
-                    Ok(Response::Done(true))
-                }
-                Err(error) => Err(error),
-            },
+            request => {
+                let change = self.change(cx.now, request, token);
+                return self.store_change(cx, ticket, change);
+            }
         };
         Served::Now(reply)
+    }
+
+    /// Serves an update of the service `id`, which is answered once it is durable.
+    pub(crate) fn serve_service_update(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        (token, authority): (&str, &Authority),
+        id: &str,
+        update: &ServiceUpdate,
+    ) -> Served {
+        // If only the servers enforce rules for services, they must see the caller's token, as for a registration.
+        let new_token = (cx.config.acl.is_on() && !cx.config.acl.enforced.version_8).then_some(token);
+        let change = match self.permissions(&cx.config, authority).update_service(id) {
+            Err(error) => Err(error),
+            Ok(Target::Unknown) => Err(Error::ServiceNotRegistered(id.to_owned())),
+            Ok(_) if id == SERVER_SERVICE && self.has_server_service(cx) => {
+                Err(Error::BadDefinition(format!("the built-in service {SERVER_SERVICE:?} cannot be updated")))
+            }
+            Ok(_) if self.registrations.is_backlog_full() => Err(Error::DiskFull),
+            Ok(_) => self.registrations.apply_update(cx.now, id, update, new_token),
+        };
+        self.store_change(cx, ticket, change)
+    }
+
+    /// Begins to store a change. If there is nothing to write, answers the call at once.
+    fn store_change(&mut self, cx: &mut Context, ticket: Ticket, change: Result<Change, Error>) -> Served {
+        match change.map(|change| self.registrations.store(change, Some(ticket))) {
+            Ok(true) => {
+                self.begin_writes(cx);
+                Served::Later(None)
+            }
+            stored => Served::Now(stored.map(|_| Response::Done(true))),
+        }
     }
 
     /// Returns the numbers of services and checks, including the built-in `consul` service on a server.

@@ -75,7 +75,7 @@ impl Step {
 impl Agent {
     /// Accepts a new call and starts processing it.
     pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, arrival: Arrival) {
-        let Arrival { asked_in, write, is_report, author } = arrival;
+        let Arrival { asked_in, write, is_report, author, service_update } = arrival;
         if is_report && !self.is_genuine_report(caller, &call) {
             return self.calls.reply_to(caller, Err(Error::PermissionDenied));
         }
@@ -137,6 +137,7 @@ impl Agent {
             write,
             is_report,
             author,
+            service_update,
             rate_charge: turn.charge,
         });
         if self.calls.is_draining && self.calls.get(ticket).is_some_and(OpenCall::waits_in_stream) {
@@ -252,7 +253,7 @@ impl Agent {
             return self.authorize_cached(call).map_or(Step::AwaitToken, Step::Cached);
         }
         if target == Target::Here {
-            return Step::if_allowed(self.authorize_local(call), Step::Local);
+            return Step::if_allowed(self.authorize_local(open), Step::Local);
         }
         if !config.server {
             return if self.uses_copy(ticket, open) { Step::Copy } else { self.route_to_server(open, target) };

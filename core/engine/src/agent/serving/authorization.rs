@@ -2,7 +2,7 @@
 //! rules are in [`crate::state::authorize`].
 
 use crate::agent::Agent;
-use crate::agent::calls::{Caller, Stage, tokens};
+use crate::agent::calls::{Caller, OpenCall, Stage, tokens};
 use crate::agent::services::events;
 use crate::api::{Call, Error, Reply, Request, Response, acl, event};
 use crate::config::Config;
@@ -53,7 +53,8 @@ impl Agent {
     }
 
     /// Authorizes a request about this agent. Returns `None` if a server must resolve the token first.
-    pub(super) fn authorize_local(&self, call: &Call) -> Option<Result<Authority, Error>> {
+    pub(super) fn authorize_local(&self, open: &OpenCall) -> Option<Result<Authority, Error>> {
+        let call = &open.call;
         if let Request::Event(event::Request::Fire(event)) = &call.request {
             // An invalid event is reported before a missing permission.
             return self
@@ -65,7 +66,7 @@ impl Agent {
                 return Ok(authority);
             }
             let authority = authorize::check(&self.cx.config, &self.store, &call.request, authority)?;
-            self.services.check_access(&self.cx.config, &call.request, &authority)?;
+            self.services.check_access(&self.cx.config, open, &authority)?;
             Ok(authority)
         }))
     }

@@ -50,7 +50,7 @@ impl Agent {
     fn deny_collect_if_revoked(&mut self, ticket: Ticket) -> Option<Error> {
         let open = self.calls.get(ticket).filter(|open| open.stage == Stage::Pending)?;
         let Request::Exec(request) = &open.call.request else { return None };
-        let error = self.authorize_local(&open.call)?.err()?;
+        let error = self.authorize_local(open)?.err()?;
         self.services.end_collecting(ticket, request);
         Some(error)
     }

@@ -386,8 +386,10 @@ impl Registrations {
     /// Compares a service with its row, if the service is registered.
     pub(super) fn compare_service(&mut self, id: &str, in_catalog: Option<&Service>) {
         let Some(registered) = self.registry.service_mut(id) else { return };
+        registered.has_updated_tags &= self.sync.is_dirty(&Item::Service(id.to_owned()));
         if let Some(in_catalog) = in_catalog
             && registered.entry.enable_tag_override
+            && !registered.has_updated_tags
             && !same_tags(&registered.entry, in_catalog)
         {
             registered.entry.tags.clone_from(&in_catalog.tags);

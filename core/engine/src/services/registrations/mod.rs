@@ -20,6 +20,7 @@
 //! | `local_users.rs` | the users of the machine that may register scripts |
 //! | `registry.rs` | the registered services and checks |
 //! | `register.rs` | registration and deregistration |
+//! | `update.rs` | updates of a service's tags, metadata and weights |
 //! | `capacity.rs`, `size.rs` | the limits on their number and memory |
 //! | `maintenance.rs` | maintenance mode |
 //! | `repeats.rs` | thresholds of consecutive results before a status changes |
@@ -76,6 +77,7 @@ mod state_files;
 mod sync;
 mod tokens;
 mod unreadable;
+mod update;
 pub mod validation;
 mod visibility;
 mod waits;

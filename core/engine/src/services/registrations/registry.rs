@@ -32,6 +32,8 @@ pub(super) struct Service {
     /// The definition without its checks, if it comes from a configuration file.
     pub(super) configured: Option<Box<ServiceDefinition>>,
     pub(super) size: ServiceSize,
+    /// Whether an update has set the tags. Until it is published, they take precedence even with `enable_tag_override`.
+    pub(super) has_updated_tags: bool,
 }
 
 /// A registered check.

@@ -674,6 +674,11 @@ impl Sync {
         self.next_comparison = now;
     }
 
+    /// Makes the next write wait for a comparison.
+    pub(super) fn compare_now(&mut self, now: Instant) {
+        self.next_comparison = self.next_comparison.min(now);
+    }
+
     pub(super) const fn next_comparison(&self) -> Instant {
         self.next_comparison
     }

@@ -83,7 +83,7 @@ pub(crate) fn datacenter(form: Form<'_>) -> Result<&str, Refusal> {
 
 /// Returns a call addressed to the datacenter that stores the tokens. `?dc` is ignored.
 fn call(datacenter: &str, request: Request, shape: Shape) -> Parsing {
-    Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: Some(datacenter.to_owned()), shape }))
+    Ok(Parsed::Call(ApiCall::new(request, Some(datacenter.to_owned()), shape)))
 }
 
 fn id(form: Form<'_>) -> Result<String, Refusal> {
@@ -174,6 +174,7 @@ mod tests {
                 request: lictor_core::api::Request::Acl(Request::Set(new_token)),
                 datacenter,
                 shape: Shape::Json,
+                ..
             } => {
                 assert_eq!(datacenter.as_deref(), Some("dc1"));
                 Ok(new_token)

@@ -1,0 +1,154 @@
+//! Tests updates of a service's tags, metadata and weights. The random clients cover their effect and their durability.
+
+use lictor_core::api::agent::{Definitions, Request, ServiceDefinition};
+use lictor_core::api::catalog::Service;
+use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
+use lictor_core::api::{Call, Error, Extensions, ReadOptions, Reply, ServiceUpdate, acl};
+use lictor_core::protocol::Protocol;
+use lictor_sim::Cluster;
+
+use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster};
+use super::service;
+use crate::support::{DONE, SECOND};
+
+fn update(cluster: &mut Cluster, token: &str, id: &str, change: impl FnOnce(&mut ServiceUpdate)) -> Reply {
+    let mut update = ServiceUpdate::default();
+    change(&mut update);
+    let call = Call { token: Some(token.to_owned()), ..Call::new(ServiceUpdate::request(id)) };
+    let call = cluster.call_extended(ME, call, Extensions::default().with_service_update(update));
+    cluster.wait_for_reply(call)
+}
+
+fn add_tag(cluster: &mut Cluster, token: &str, id: &str, tag: &str) -> Reply {
+    update(cluster, token, id, |update| update.add_tags.push(tag.to_owned()))
+}
+
+fn in_catalog(cluster: &Cluster, id: &str) -> Service {
+    Service::clone(cluster.agent(1).store().service(NODE, id).expect("the service is in the catalog"))
+}
+
+fn tags(cluster: &Cluster, id: &str) -> Vec<String> {
+    in_catalog(cluster, id).tags.unwrap_or_default()
+}
+
+#[test]
+fn update_needs_write_access_and_reveals_no_hidden_service() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let while_absent = add_tag(&mut cluster, "web", "i7", "a");
+    assert_eq!(cluster.ask_as(ME, "pay", register(checked("i7", "pay"))), DONE);
+    assert_eq!(add_tag(&mut cluster, "web", "i7", "a"), while_absent);
+    for token in ["web", "reader", "node", ""] {
+        let error = add_tag(&mut cluster, token, "i7", "a").unwrap_err();
+        assert!(error.to_string().starts_with("Permission denied"), "{token}: {error}");
+    }
+    assert_eq!(add_tag(&mut cluster, "pay", "i7", "b"), DONE);
+    assert_eq!(tags(&cluster, "i7"), ["b"]);
+
+    assert_eq!(add_tag(&mut cluster, "web", "web", "a"), Err(Error::ServiceNotRegistered("web".into())));
+    assert!(cluster.ask_as(ME, ROOT, ServiceUpdate::request("web")).is_err(), "a driver has dropped the update");
+    assert_eq!(cluster.agent(ME).local().services().count(), 1);
+}
+
+#[test]
+fn service_keeps_its_token_when_that_of_an_update_is_deleted() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
+    assert_eq!(add_tag(&mut cluster, "operator", "web", "a"), DONE);
+    cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "operator".into() }).unwrap();
+    cluster.restart(ME);
+    cluster.run(SECOND * 5);
+    assert_eq!(add_tag(&mut cluster, "reader", "web", "b"), DONE);
+    cluster.run(SECOND * 5);
+    assert_eq!(tags(&cluster, "web"), ["a", "b"]);
+}
+
+#[test]
+fn servers_judge_the_callers_token_if_the_agent_enforces_no_rules() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.enforced.version_8 = false);
+    assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
+    assert_eq!(add_tag(&mut cluster, "pay", "web", "a"), DONE);
+    cluster.run(SECOND * 5);
+    assert_eq!(tags(&cluster, "web"), [""; 0]);
+}
+
+#[test]
+fn invalid_update_changes_nothing() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
+    let before = cluster.agent(ME).local().service("web").cloned();
+    let mistakes: [fn(&mut ServiceUpdate); 5] = [
+        |update| update.remove_tags.push("a".into()),
+        |update| update.add_tags.push("x".repeat(128 << 10)),
+        |update| update.passing_weight = Some(0),
+        |update| update.set_meta.extend((0..65).map(|number| (number.to_string(), String::new()))),
+        |update| {
+            update.set_meta.insert("k".into(), "v".into());
+            update.remove_meta.push("k".into());
+        },
+    ];
+    for mistake in mistakes {
+        let reply = update(&mut cluster, "web", "web", |update| {
+            update.add_tags.push("a".into());
+            mistake(update);
+        });
+        assert!(matches!(reply, Err(Error::BadDefinition(_))), "{reply:?}");
+    }
+    assert_eq!(cluster.agent(ME).local().service("web").cloned(), before);
+}
+
+#[test]
+fn reload_and_restart_restore_a_service_from_a_file() {
+    let web = ServiceDefinition { token: "web".into(), tags: Some(vec!["file".into()]), ..checked("web", "web") };
+    let definitions = Definitions { services: vec![web], checks: Vec::new() };
+    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.definitions = definitions.clone());
+    let reload = |cluster: &mut Cluster, definitions| {
+        assert_eq!(cluster.ask(ME, Request::Redefine(Box::new(definitions))), DONE);
+    };
+    for restarts in [false, true] {
+        assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
+        cluster.run(SECOND * 5);
+        assert_eq!(tags(&cluster, "web"), ["file", "a"]);
+        if restarts {
+            cluster.restart(ME);
+        } else {
+            reload(&mut cluster, definitions.clone());
+        }
+        cluster.run(SECOND * 5);
+        assert_eq!(tags(&cluster, "web"), ["file"]);
+    }
+
+    assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
+    reload(&mut cluster, Definitions::default());
+    assert_eq!(cluster.agent(ME).local().services().count(), 0);
+}
+
+#[test]
+fn tag_override_loses_neither_the_catalogs_tags_nor_unpublished_ones() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let web = ServiceDefinition { enable_tag_override: true, ..service("", "web") };
+    assert_eq!(cluster.ask_as(ME, "web", register(web)), DONE);
+    let retag = |cluster: &mut Cluster, tag: &str| {
+        let retagged = Service { tags: Some(vec![tag.into()]), ..in_catalog(cluster, "web") };
+        let op = CatalogOp { verb: CatalogVerb::Set, record: Record::Service(retagged.into()) };
+        cluster.ask_as(1, ROOT, txn::Request { ops: vec![op.into()], read: ReadOptions::default() }).unwrap();
+    };
+
+    retag(&mut cluster, "outside");
+    assert_eq!(update(&mut cluster, "web", "web", |update| update.passing_weight = Some(5)), DONE);
+    cluster.run(SECOND);
+    assert_eq!(tags(&cluster, "web"), ["outside"]);
+    assert_eq!(in_catalog(&cluster, "web").details.unwrap().weights.passing, 5);
+
+    // The agent compares its services with the catalog before it retries a failed write.
+    cluster.isolate(ME);
+    assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
+    assert_eq!(update(&mut cluster, "web", "web", |update| update.passing_weight = Some(6)), DONE);
+    cluster.run(SECOND * 20);
+    cluster.heal();
+    cluster.run(SECOND * 120);
+    assert_eq!(tags(&cluster, "web"), ["outside", "a"]);
+
+    retag(&mut cluster, "again");
+    cluster.run(SECOND * 150);
+    assert_eq!(cluster.agent(ME).local().service("web").unwrap().tags, Some(vec!["again".to_owned()]));
+}
