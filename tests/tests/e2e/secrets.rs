@@ -11,6 +11,7 @@ use super::acl::{ROOT, ask, wait_for_tokens};
 use super::tls::told;
 
 const KEYS: [&str; 3] = ["pUqJrVyVRj5jsiYEkM/tFQ==", "3lg9DxVfKNzI8O+IQ5Ek+Q==", "cg8StVXbQJ0gPvMd9o7yrg=="];
+const OTHER_KEY: &str = "AAAAAAAAAAAAAAAAAAAAAA==";
 const DENY: &str = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
 
 /// Starts an agent with these environment variables.
@@ -76,6 +77,9 @@ fn option_overrides_the_key_and_nothing_replaces_a_stored_keyring() {
         options.extend(option.map(|key| format!("-encrypt={key}")));
         let agent = start(&[("LICTOR_ENCRYPT", variable)], &options);
         agent.wait_for_leader();
+        // The agent stores its keyring at the first change.
+        let installed = agent.ask("POST", "/v1/operator/keyring", json!({ "Key": OTHER_KEY }).to_string().as_bytes());
+        assert_eq!(installed.status, 200);
         let listed = agent.get("/v1/operator/keyring").text().to_owned();
         agent.end(Signal::TERM);
         KEYS.map(|key| listed.contains(key))
