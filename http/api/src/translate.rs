@@ -122,6 +122,7 @@ impl Routed<'_> {
 
 /// The result of [`Api::translate`].
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 pub enum Translation {
     /// The request is invalid, redirected or a readiness probe, so it is answered without calling the agent.
     Respond(HttpResponse),
