@@ -67,14 +67,18 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String], listener: Listener, 
     let site = text(&SITE);
     let has_own_name =
         is_own_host || host.as_ref().is_some_and(|host| is_address(host.host()) || has_name(host, names));
-    if matches!(site, Some("cross-site" | "same-site")) {
-        return if has_own_name && text(&DESTINATION) == Some("document") { Sender::Link } else { Sender::Page };
-    }
 
     // Browsers send `Sec-Fetch-Site` only to secure origins, and a page cannot set it. On a plain listener, it therefore
     // shows that the name is local, or that a proxy has a certificate for it. On the agent's own TLS listener, the user
     // may have dismissed a warning about a rebound name. Forwarding headers prove nothing: any page can set them.
-    let is_proxied = listener == Listener::Plain && matches!(site, Some("none" | "same-origin"));
+    let is_proxied =
+        listener == Listener::Plain && matches!(site, Some("none" | "same-origin" | "same-site" | "cross-site"));
+    if matches!(site, Some("cross-site" | "same-site")) {
+        // Frames have other destinations. A form post has this one, and is refused for its method.
+        let opens_document = text(&DESTINATION) == Some("document");
+        return if opens_document && (has_own_name || is_proxied) { Sender::Link } else { Sender::Page };
+    }
+
     // A proxy may rewrite `Host`, but the browser has already compared the origins.
     let is_own =
         |page: &str| is_this_host(page) || is_proxied && site == Some("same-origin") && page.starts_with("https://");
@@ -196,6 +200,18 @@ mod tests {
             [("x-forwarded-proto", "https"), ("x-forwarded-host", "localhost"), ("forwarded", "proto=https")]
         {
             assert_eq!(sent(&[host, origin, forwarding]), Sender::ForeignName);
+        }
+    }
+
+    #[test]
+    fn link_through_an_https_proxy_may_open_only_a_document() {
+        for site in ["cross-site", "same-site"] {
+            let headers = |kind| [("host", "proxy.example"), ("sec-fetch-site", site), ("sec-fetch-dest", kind)];
+            assert_eq!(sent(&headers("document")), Sender::Link);
+            assert_eq!(sent_to(Listener::Other, &headers("document")), Sender::Page);
+            for kind in ["iframe", "frame", "embed", "object", "script", "image", "empty"] {
+                assert_eq!(sent(&headers(kind)), Sender::Page, "{kind}");
+            }
         }
     }
 
