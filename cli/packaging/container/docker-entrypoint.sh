@@ -6,6 +6,10 @@ set -eu
 data_dir=${CONSUL_DATA_DIR:-/consul/data}
 config_dir=${CONSUL_CONFIG_DIR:-/consul/config}
 
+# Only the drop-in image has an init process.
+init=/usr/local/lib/lictor/container-init
+[ -x "$init" ] || init=''
+
 fail() {
   echo "docker-entrypoint.sh: $*" >&2
   exit 1
@@ -57,10 +61,13 @@ agent)
 consul | lictor) ;;
 -* | help) set -- consul "$@" ;;
 *)
-  consul help "$1" >/dev/null 2>&1 || exec "$@"
+  consul help "$1" >/dev/null 2>&1 || exec ${init:+"$init"} "$@"
   set -- consul "$@"
   ;;
 esac
+
+# The agent is its own init process.
+[ "${2:-}" = agent ] || set -- ${init:+"$init"} "$@"
 
 # A container that starts as root, as the drop-in image does, takes over its volumes and then drops its privileges.
 if [ "$(id -u)" = 0 ] && [ -z "${CONSUL_DISABLE_PERM_MGMT+set}" ]; then

@@ -49,6 +49,32 @@ fn subcommands_and_options_go_to_the_binary_and_other_programs_run_unchanged() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn drop_in_init_waits_for_the_agent_of_a_script_and_a_repeated_signal_does_not_hurry_it() {
+    use std::time::{Duration, Instant};
+
+    use lictor_tests::wait::until;
+
+    let installed = Installed::create();
+    let init = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/packaging/container/drop-in/container-init");
+    let config = r#"{"leave_on_terminate": true, "performance": {"leave_drain_time": "1s"}}"#;
+    fs::write(installed.path("agent.json"), config).unwrap();
+    let script = "consul agent -dev -ports=auto -config-file=agent.json; true";
+    let mut init = installed.start(init, &["sh", "-c", script]);
+    let mut first_signal = None;
+    for awaited in ["agent: Consul agent running!", "will serve requests for another 1s"] {
+        until(awaited, || init.output().contains(awaited).then_some(()));
+        first_signal.get_or_insert_with(Instant::now);
+        if !init.has_ended() {
+            init.signal(Signal::TERM);
+        }
+    }
+    // The first signal has killed the script's shell.
+    assert_eq!(init.wait().code(), Some(143), "{}", init.output());
+    assert!(first_signal.unwrap().elapsed() >= Duration::from_secs(1), "{}", init.output());
+}
+
 #[test]
 fn invalid_variables_stop_the_agent_with_an_explanation() {
     let installed = Installed::create();
