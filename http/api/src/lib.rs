@@ -28,6 +28,7 @@
 //! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
 //! | `cross_origin` | protection against cross-origin requests from web pages |
 //! | [`restrictions`] | blocked endpoints, and the addresses that may write |
+//! | `ui_path` | the paths below which the web UI is served |
 //! | `form`, [`params`], [`path`] | the parts of a request that are passed to the parsers |
 //! | [`kv_export`] | the format of `lictor kv export` |
 //! | [`definition`], `unsupported_fields`, `fields`, [`go_json`], `json_limits` | decoding of JSON bodies with Consul's lenient rules |
@@ -63,6 +64,7 @@ pub mod timestamp;
 mod token_expansion;
 mod translate;
 pub mod types;
+mod ui_path;
 mod unsupported_fields;
 
 pub use change_stream::ChangeStream;
@@ -76,3 +78,4 @@ pub use question::{Question, ReadHeaders};
 pub use reference::reference;
 pub use token_expansion::TokenExpansion;
 pub use translate::{Api, Head, Peer, Routed, Translation};
+pub use ui_path::UiPath;

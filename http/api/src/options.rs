@@ -10,6 +10,7 @@ use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value};
 
 use crate::restrictions::Restrictions;
+use crate::ui_path::UiPath;
 
 /// The agent settings that affect how requests are parsed and how responses are rendered.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,8 @@ pub struct Options {
     pub allowed_hosts: Vec<String>,
     /// The blocked endpoints, and the addresses that may write.
     pub restrictions: Restrictions,
+    /// The path at which the web UI is served besides `/ui/`.
+    pub ui_path: Option<UiPath>,
     /// Whether clients on other machines may register checks that run programs.
     pub remote_scripts: bool,
     /// Whether responses use the WAN addresses for nodes of other datacenters (`translate_wan_addrs`).

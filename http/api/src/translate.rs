@@ -23,6 +23,7 @@ use crate::params::Params;
 use crate::question::Question;
 use crate::response::{self, HttpResponse, Refusal, RefusedBrowser};
 use crate::routes::{self, Found};
+use crate::ui_path::UiPath;
 use crate::{path, read_params};
 
 /// The header that carries an ACL token.
@@ -83,6 +84,7 @@ pub struct Head {
     pub token: Option<String>,
     sender: Sender,
     peer: Peer,
+    ui_path: Option<UiPath>,
 }
 
 impl Head {
@@ -91,6 +93,18 @@ impl Head {
     #[inline]
     pub fn query(&self) -> &str {
         self.uri.query().unwrap_or_default()
+    }
+
+    /// Returns [`Options::ui_path`] if the request is below that path.
+    #[must_use]
+    pub const fn ui_path(&self) -> Option<&UiPath> {
+        self.ui_path.as_ref()
+    }
+
+    /// Moves the request's decoded path below `/ui/` if it is below [`Options::ui_path`].
+    #[inline]
+    pub(crate) fn standard_path<'p>(&self, decoded: Cow<'p, [u8]>) -> Cow<'p, [u8]> {
+        self.ui_path.as_ref().and_then(|ui_path| ui_path.to_standard(&decoded)).map_or(decoded, Cow::Owned)
     }
 }
 
@@ -190,7 +204,10 @@ impl Api {
         let Parts { method, uri, headers, .. } = parts;
         let token = token(&headers);
         let sender = cross_origin::sender(&headers, &self.options.allowed_hosts, peer.listener, false);
-        Head { method, uri, headers, token, sender, peer }
+        let is_below =
+            |ui_path: &&UiPath| path::decode(uri.path()).is_some_and(|it| ui_path.to_standard(&it).is_some());
+        let ui_path = self.options.ui_path.as_ref().filter(is_below).cloned();
+        Head { method, uri, headers, token, sender, peer, ui_path }
     }
 
     /// Returns the host name of a browser's request that would be refused because of that name. Also returns the head
@@ -203,7 +220,7 @@ impl Api {
         }
         let sender = cross_origin::sender(&head.headers, &self.options.allowed_hosts, head.peer.listener, true);
         let host = cross_origin::host(&head.headers).filter(|_| sender != head.sender)?;
-        let Head { method, uri, headers, token, peer, .. } = head;
+        let Head { method, uri, headers, token, peer, ui_path, .. } = head;
         let verified = Head {
             method: method.clone(),
             uri: uri.clone(),
@@ -211,11 +228,13 @@ impl Api {
             token: token.clone(),
             sender,
             peer: *peer,
+            ui_path: ui_path.clone(),
         };
         Some(Box::new((host.host().to_owned(), verified)))
     }
 
-    /// Returns the decoded path of a request.
+    /// Returns the decoded path of a request. A path below [`Options::ui_path`] is returned as its equivalent below
+    /// `/ui/`.
     ///
     /// # Errors
     ///
@@ -235,14 +254,23 @@ impl Api {
         let Some(decoded) = path::decode(path).filter(|_| path != "*") else {
             return refuse(Refusal::bad_request("400 Bad Request: the URL path contains invalid percent-encoding"));
         };
-        match path::clean(&decoded) {
-            Some(clean) => Err(Box::new(response::moved(&head.method, &clean, head.query()))),
-            None if self.options.restrictions.is_empty() => Ok(decoded),
-            None => match self.options.restrictions.check(&decoded, is_write(&head.method, &decoded), head.peer.ip) {
-                Ok(()) => Ok(decoded),
-                Err(refusal) => refuse(refusal),
-            },
+        if let Some(clean) = path::clean(&decoded) {
+            return Err(Box::new(response::moved(&head.method, &clean, head.query())));
         }
+        let restrictions = &self.options.restrictions;
+        if restrictions.is_empty() {
+            return Ok(head.standard_path(decoded));
+        }
+
+        // A page of the web UI is blocked by the path that the request used, and by its path below `/ui/`.
+        let check = |path: &[u8]| restrictions.check(path, is_write(&head.method, path), head.peer.ip);
+        if head.ui_path.is_some()
+            && let Err(refusal) = check(&decoded)
+        {
+            return refuse(refusal);
+        }
+        let standard = head.standard_path(decoded);
+        check(&standard).map_or_else(refuse, |()| Ok(standard))
     }
 
     /// Finds the route for a decoded path.

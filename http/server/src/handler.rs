@@ -86,6 +86,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
     api.allowed_hosts.clone_from(&options.allowed_hosts);
     api.remote_scripts = options.remote_scripts;
     api.restrictions = options.restrictions.clone();
+    api.ui_path.clone_from(&hooks.ui_path);
     api.translates_addresses = options.translates_addresses;
     api.connections_per_client = options.max_connections_per_client;
     api.tls = options.tls.clone();
@@ -354,7 +355,7 @@ fn parsed_size(head: &Head) -> usize {
     128 * (head.headers.len() + params) + 4 * (url.len() + head.token.as_ref().map_or(0, String::len))
 }
 
-/// Passes a request to the web UI. `path` is the percent-decoded request path.
+/// Passes a request to the web UI. `path` is the decoded request path, moved below `/ui/`.
 async fn visit(
     ui: &Ui,
     arrival: &Arrival,
@@ -369,5 +370,6 @@ async fn visit(
         _ => Bytes::new(),
     };
     let (raw_path, query, token) = (head.uri.path(), head.query(), token.as_deref());
-    Ok(ui.serve(Visit { method, path, raw_path, query, headers, token, client, form: &form, share }).await)
+    let root = &head.ui_path().cloned().unwrap_or_default();
+    Ok(ui.serve(Visit { method, root, path, raw_path, query, headers, token, client, form: &form, share }).await)
 }

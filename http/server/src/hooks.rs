@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
+use lictor_api::UiPath;
 use lictor_core::api::Error;
 use lictor_core::id::{Index, PeerId};
 use lictor_core::identity::NotReady;
@@ -56,7 +57,7 @@ pub struct Hooks {
     commands: Option<Arc<Commands>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
     pub(crate) memory_limit: Option<u64>,
-    pub(crate) ui_path: Option<String>,
+    pub(crate) ui_path: Option<UiPath>,
 }
 
 impl Hooks {
@@ -103,10 +104,10 @@ impl Hooks {
         Self { memory_limit, ..self }
     }
 
-    /// Sets a path at which the web UI is served besides `/ui/`. The path must begin and end with a slash.
+    /// Sets a path at which the web UI is served besides `/ui/`. A path that [`UiPath::parse`] refuses is ignored.
     #[must_use]
     pub fn with_ui_path(self, ui_path: Option<String>) -> Self {
-        Self { ui_path, ..self }
+        Self { ui_path: ui_path.and_then(|path| UiPath::parse(&path).ok()), ..self }
     }
 
     /// Sets the function that converts a chunk of the log stream to JSON, for `?logjson`.

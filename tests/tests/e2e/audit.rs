@@ -402,3 +402,19 @@ fn file_that_cannot_be_opened_is_reported_and_retried() {
     stop_when_recorded(agent, &logs, "kv.put", 1);
     assert_eq!(records(&logs).iter().map(summary).collect::<Vec<_>>(), ["kv.put a disabled success"]);
 }
+
+#[test]
+fn pages_below_the_content_path_are_recorded_like_those_below_ui() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = Agent::start(&["-dev", GUARDED, "-ui-content-path=a/b", &audit(directory.path(), "reads = true", "")]);
+    agent.wait_for_catalog(ROOT);
+    agent.get("/a/b/dc1/acls/hunter2");
+    agent.get(&format!("/a/b/dc1/keys/export?name=app/&token={ROOT}"));
+    stop_when_recorded(agent, directory.path(), "GET /ui/", 2);
+
+    let mut records = records(directory.path());
+    records.retain(|record| record["endpoint"] == "GET /ui/");
+    assert_eq!(records[0]["objects"][0]["name"], "/ui/dc1/acls/***");
+    assert_eq!(records[1]["objects"][1]["name"], "app/");
+    assert_eq!(records[1]["auth"], records[0]["auth"], "the UI ignores a token in the URL");
+}

@@ -1,13 +1,53 @@
 //! The path below which the web UI is served.
 
+use lictor_api::UiPath;
+
 use crate::settings::PartialConfig;
 
 /// Returns the UI's additional path with a slash at each end, or `None` if the UI is served only at `/ui/`.
+///
+/// An unusable path only causes a warning, because earlier releases ignored the setting.
 pub(super) fn content_path(config: &PartialConfig, warnings: &mut Vec<String>) -> Option<String> {
-    let path = config.ui_content_path.as_deref()?.trim_matches('/');
-    if path.split('/').next() == Some("v1") {
-        warnings.push("ui_config.content_path is ignored, because it would hide the API at /v1/".to_owned());
-        return None;
+    let text = config.ui_content_path.as_deref()?;
+    match parse(text, &config.datacenter().unwrap_or_default()) {
+        Ok(path) => (path != UiPath::default()).then(|| path.to_string()),
+        Err(why) => {
+            warnings.push(format!("ignoring ui_config.content_path {text:?}: {why}; the web UI stays at /ui/"));
+            None
+        }
     }
-    (!matches!(path, "" | "ui")).then(|| format!("/{path}/"))
+}
+
+fn parse(text: &str, datacenter: &str) -> Result<UiPath, String> {
+    let path = UiPath::parse(text)?;
+    let own_pages = format!("{}{datacenter}/", UiPath::default());
+    if path.as_str().to_ascii_lowercase().starts_with(&own_pages.to_ascii_lowercase()) {
+        return Err(format!("the path would hide this datacenter's pages at {own_pages}"));
+    }
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unusable_path_only_warns() {
+        for (text, path, warning) in [
+            ("consul/ui", Some("/consul/ui/"), None),
+            ("/ui/consul/", Some("/ui/consul/"), None),
+            ("", None, None),
+            ("/ui/", None, None),
+            ("/", None, Some("hide the API")),
+            ("/v1/ui/", None, Some("hide the API")),
+            ("/ui/DC1", None, Some("hide this datacenter's pages")),
+            ("/a\nb/", None, Some(r#""/a\nb/": the path may contain only"#)),
+        ] {
+            let config = PartialConfig { ui_content_path: Some(text.to_owned()), ..Default::default() };
+            let mut warnings = Vec::new();
+            assert_eq!(content_path(&config, &mut warnings).as_deref(), path, "{text}");
+            assert_eq!(warnings.len(), usize::from(warning.is_some()), "{text}");
+            assert!(warning.is_none_or(|warning| warnings[0].contains(warning)), "{warnings:?}");
+        }
+    }
 }

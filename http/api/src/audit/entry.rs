@@ -174,7 +174,7 @@ impl Entry {
     /// Starts the record of an HTTP request from the client at `source`. `acl` holds the agent's current tokens.
     #[must_use]
     pub fn of_request(time: SystemTime, source: String, acl: &Acl, head: &Head) -> Self {
-        let decoded = path::decode(head.uri.path()).unwrap_or_default();
+        let decoded = head.standard_path(path::decode(head.uri.path()).unwrap_or_default());
         let params = Params::parse(head.query());
         let page = decoded.strip_prefix(b"/ui/");
         // The web UI ignores a token in the URL.

@@ -5,13 +5,12 @@ use lictor_core::api::kv::Key;
 use maud::{DOCTYPE, Markup, html};
 use warp::http::StatusCode;
 
-use super::Ui;
 use super::live::Cursor;
 use super::reader::{Failure, Visitor};
 use super::render::Rendered;
 use super::send::{EDITING_SCRIPT, EDITING_STYLE, ICON, SCRIPT, STYLE, VERSION};
 use super::sign_in;
-use super::urls::{Page, Place, Records};
+use super::urls::{Page, Records};
 use super::widgets::{ROWS, clip};
 use lictor_api::params::Params;
 
@@ -31,18 +30,25 @@ impl Flash {
 }
 
 /// Renders a complete HTML document.
-pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<&Flash>, cursor: Cursor) -> Markup {
+pub(super) fn document(
+    visitor: Visitor<'_>,
+    page: &Rendered,
+    banner: &Markup,
+    flash: Option<&Flash>,
+    cursor: Cursor,
+) -> Markup {
+    let (ui, root) = (visitor.ui, &visitor.place.root);
     let head = html! {
         meta charset="utf-8";
         meta name="viewport" content="width=device-width, initial-scale=1";
         (title(page))
-        link rel="icon" href=(ICON.url());
-        link rel="stylesheet" href=(STYLE.url());
-        link rel="stylesheet" href=(EDITING_STYLE.url());
+        link rel="icon" href=(ICON.url(root));
+        link rel="stylesheet" href=(STYLE.url(root));
+        link rel="stylesheet" href=(EDITING_STYLE.url(root));
         // The script is not deferred, because it must run before the first paint. It hides any content that was
         // rendered without the tab's token.
-        script src=(SCRIPT.url()) {}
-        script src=(EDITING_SCRIPT.url()) defer {}
+        script src=(SCRIPT.url(root)) {}
+        script src=(EDITING_SCRIPT.url(root)) defer {}
     };
     let body = html! {
         header {
@@ -115,7 +121,7 @@ pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>,
         } @else {
             details.datacenter.menu {
                 summary { span.unseen { "Datacenter " } (place.datacenter) }
-                ul { @for name in others { li { a href=(Place::new(name, section.clone())) { (name) } } } }
+                ul { @for name in others { li { a href=(place.in_datacenter(name, section.clone())) { (name) } } } }
             }
         }
         nav aria-label="Sections" {

@@ -17,8 +17,10 @@
   /** Time for which a page waits for handover.js. */
   const HANDOVER_TIMEOUT_MS = 1000;
 
-  /** Connects the tabs of this origin, which includes the port. */
-  const tabs = new BroadcastChannel("lictor");
+  /** The path below which this tab reaches the UI, such as `/ui/`. */
+  const base = new URL(".", /** @type {HTMLScriptElement} */ (document.currentScript).src).pathname;
+  /** Connects the tabs of this origin and path. A proxy may serve another cluster at another path, which must not get the token. */
+  const tabs = new BroadcastChannel(`lictor ${base}`);
   const root = document.documentElement;
   /** What this tab shows, in the agent's words. */
   let cursor = root.dataset.cursor ?? "";
@@ -381,7 +383,7 @@
     return new Promise((resolve) => {
       // Without `extendedLifetime`, the worker ends when the only tab reloads.
       const options = { name: "lictor", extendedLifetime: true };
-      const worker = new SharedWorker("/ui/handover.js", options);
+      const worker = new SharedWorker(`${base}handover.js`, options);
       handover = worker.port;
       handover.onmessage = ({ data }) => resolve(data);
       worker.onerror = () => resolve("");

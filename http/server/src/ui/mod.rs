@@ -1,4 +1,5 @@
-//! The web UI under `/ui/`: server-rendered pages, and one script that keeps them up to date.
+//! The web UI: server-rendered pages, and one script that keeps them up to date. Every URL in a response is below the
+//! [`UiPath`] that the request used.
 //!
 //! Each page is rendered from its parsed URL, a [`Place`], and from the results of ordinary calls to the agent. These
 //! calls use the request's token, so a page cannot show or do anything that the token does not allow. The agent keeps
@@ -6,7 +7,7 @@
 //!
 //! | module | subject |
 //! |---|---|
-//! | `place` | page URLs |
+//! | `urls` | page URLs |
 //! | `reader` | the calls that a page makes, and waiting for their results to change |
 //! | `render` | rendering the page for a URL |
 //! | `live` | live updates by long polling |
@@ -67,6 +68,7 @@ use banner::Banner;
 use clock::Clock;
 use forms::Submitted;
 use frame::Flash;
+use lictor_api::UiPath;
 use lictor_api::params::Params;
 use lictor_api::restrictions::Restrictions;
 use live::Cursor;
@@ -108,7 +110,9 @@ pub(crate) struct Ui {
 /// A request to the web UI.
 pub(crate) struct Visit<'v> {
     pub(crate) method: &'v Method,
-    /// The decoded and normalized path.
+    /// The path below which the client reaches the UI.
+    pub(crate) root: &'v UiPath,
+    /// The decoded and normalized path, with `/ui/` in place of `root`.
     pub(crate) path: &'v [u8],
     /// The path as the client sent it.
     pub(crate) raw_path: &'v str,
@@ -172,15 +176,16 @@ impl Ui {
             return asset;
         }
         if matches!(visit.path, b"/" | b"/ui" | b"/ui/") {
-            return send::see_other(&Place::new(&self.datacenter, Page::Overview).to_string());
+            let root = self.hooks.ui_path.as_ref().filter(|_| visit.path == b"/").unwrap_or(visit.root);
+            return send::see_other(&Place::new(root, &self.datacenter, Page::Overview).to_string());
         }
         if visit.token.is_some_and(|token| token.len() > TOKEN_BYTES) {
             return Refusal::bad_request("the token is too long").into_response();
         }
         self.clock.start(&self.call, &self.hooks);
         let params = Params::parse(visit.query);
-        let place = Place::parse(visit.path, &params).map(|place| place.with_escaped_name(visit.raw_path));
-        let place = place.unwrap_or_else(|| Place::new(&self.datacenter, Page::Unknown));
+        let place = Place::parse(visit.root, visit.path, &params).map(|place| place.with_escaped_name(visit.raw_path));
+        let place = place.unwrap_or_else(|| Place::new(visit.root, &self.datacenter, Page::Unknown));
         let memory = visit.share.memory().await;
         let _form_memory = match is_post {
             true => match memory.forms.take(form_size(visit.form.len()), Instant::now() + WAIT).await {
@@ -225,7 +230,7 @@ impl Ui {
         let banner = Banner::new(visitor).render().await;
         let page = render::render(visitor, draft).await;
         let status = flash.as_ref().and_then(|flash| flash.failure).unwrap_or(page.content.status);
-        let document = frame::document(self, &page, &banner, flash.as_ref(), Cursor::new(&banner, &page));
+        let document = frame::document(visitor, &page, &banner, flash.as_ref(), Cursor::new(&banner, &page));
         send::page(status, document, memory, visit.client).await
     }
 }

@@ -15,6 +15,7 @@ use warp::http::{HeaderValue, StatusCode};
 use crate::client::Client;
 use crate::memory::{self, Memory};
 use crate::response::{self, HttpResponse};
+use lictor_api::UiPath;
 use lictor_api::body_writer::CHUNK_BYTES;
 
 /// The Content Security Policy. It allows only same-origin resources, and forbids inline code and framing.
@@ -24,22 +25,21 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// An embedded static file.
 #[derive(Hash)]
 pub(super) struct Asset {
-    /// The URL path of the static file. It cannot be mistaken for a datacenter's page, because file names contain a dot
-    /// and datacenter names do not.
-    path: &'static str,
+    /// The file's name below the UI's path. It cannot be mistaken for a datacenter's page, because file names contain a
+    /// dot and datacenter names do not.
+    name: &'static str,
     kind: &'static str,
     text: &'static str,
 }
 
 pub(super) const STYLE: Asset =
-    Asset { path: "/ui/lictor.css", kind: "text/css; charset=utf-8", text: include_str!("lictor.css") };
+    Asset { name: "lictor.css", kind: "text/css; charset=utf-8", text: include_str!("lictor.css") };
 pub(super) const SCRIPT: Asset =
-    Asset { path: "/ui/lictor.js", kind: "text/javascript; charset=utf-8", text: include_str!("lictor.js") };
-pub(super) const EDITING_STYLE: Asset = Asset { path: "/ui/editing.css", text: include_str!("editing.css"), ..STYLE };
-pub(super) const EDITING_SCRIPT: Asset = Asset { path: "/ui/editing.js", text: include_str!("editing.js"), ..SCRIPT };
-const HANDOVER_SCRIPT: Asset = Asset { path: "/ui/handover.js", text: include_str!("handover.js"), ..SCRIPT };
-pub(super) const ICON: Asset =
-    Asset { path: "/ui/lictor.svg", kind: "image/svg+xml", text: include_str!("lictor.svg") };
+    Asset { name: "lictor.js", kind: "text/javascript; charset=utf-8", text: include_str!("lictor.js") };
+pub(super) const EDITING_STYLE: Asset = Asset { name: "editing.css", text: include_str!("editing.css"), ..STYLE };
+pub(super) const EDITING_SCRIPT: Asset = Asset { name: "editing.js", text: include_str!("editing.js"), ..SCRIPT };
+const HANDOVER_SCRIPT: Asset = Asset { name: "handover.js", text: include_str!("handover.js"), ..SCRIPT };
+pub(super) const ICON: Asset = Asset { name: "lictor.svg", kind: "image/svg+xml", text: include_str!("lictor.svg") };
 
 const ASSETS: [Asset; 6] = [STYLE, SCRIPT, EDITING_STYLE, EDITING_SCRIPT, HANDOVER_SCRIPT, ICON];
 
@@ -48,8 +48,8 @@ pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| format!("{:x}", d
 
 impl Asset {
     /// Returns a URL that changes with the content, so that browsers can cache the file indefinitely.
-    pub(super) fn url(&self) -> String {
-        format!("{}?{}", self.path, *VERSION)
+    pub(super) fn url(&self, root: &UiPath) -> String {
+        format!("{root}{}?{}", self.name, *VERSION)
     }
 }
 
@@ -62,7 +62,8 @@ pub(super) fn digest(value: &impl Hash) -> u64 {
 
 /// Returns the response for the static file at `path`, if there is one.
 pub(super) fn asset(path: &[u8]) -> Option<HttpResponse> {
-    let asset = ASSETS.iter().find(|asset| asset.path.as_bytes() == path)?;
+    let name = path.strip_prefix(b"/ui/")?;
+    let asset = ASSETS.iter().find(|asset| asset.name.as_bytes() == name)?;
     Some(response(StatusCode::OK, asset.kind, "max-age=31536000, immutable", Bytes::from_static(asset.text.as_bytes())))
 }
 

@@ -161,7 +161,7 @@ fn datacenter_list(reader: &Reader<'_>, mut names: Vec<String>, pool: &[Member],
             is_current: *datacenter == place.datacenter,
             icon: status.icon(),
             figure: if all == 0 { String::new() } else { format!("{alive} of {all} servers alive") },
-            ..Row::new(Place::new(datacenter, Page::Servers), datacenter)
+            ..Row::new(place.in_datacenter(datacenter, Page::Servers), datacenter)
         }
     });
     html! { (heading("Datacenters", names.len())) (list(&rows.collect::<Vec<_>>())) }

@@ -7,6 +7,7 @@ use lictor_core::api::kv::Key;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use uuid::Uuid;
 
+use lictor_api::UiPath;
 use lictor_api::params::Params;
 use lictor_api::path;
 use lictor_api::text;
@@ -95,6 +96,8 @@ impl Records {
 /// A parsed page URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
+    /// The path below which the client reaches the UI.
+    pub(super) root: UiPath,
     pub(super) datacenter: String,
     pub(super) page: Page,
     /// `?q=`: the text by which the list is filtered.
@@ -110,13 +113,23 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub(super) fn new(datacenter: &str, page: Page) -> Self {
+    pub(super) fn new(root: &UiPath, datacenter: &str, page: Page) -> Self {
         let (search, state, sort) = Default::default();
-        Self { datacenter: datacenter.to_owned(), page, search, state, sort, list_page: 0, detail_page: 0 }
+        Self {
+            root: root.clone(),
+            datacenter: datacenter.to_owned(),
+            page,
+            search,
+            state,
+            sort,
+            list_page: 0,
+            detail_page: 0,
+        }
     }
 
-    /// Parses a decoded path and its query parameters. Returns `None` if there is no such page.
-    pub(super) fn parse(path: &[u8], params: &Params<'_>) -> Option<Self> {
+    /// Parses a decoded path below `/ui/` and its query parameters, for a client that reaches the UI at `root`. Returns
+    /// `None` if there is no such page.
+    pub(super) fn parse(root: &UiPath, path: &[u8], params: &Params<'_>) -> Option<Self> {
         let (datacenter, rest) = split(path.strip_prefix(b"/ui/")?);
         let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
         if datacenter.len() > DATACENTER_BYTES || !datacenter.iter().all(is_plain) {
@@ -166,6 +179,7 @@ impl Place {
         let word =
             |name| params.first(name).filter(|word| word.len() <= WORD_BYTES && word.iter().all(is_plain)).map(text);
         Some(Self {
+            root: root.clone(),
             state: word("state").unwrap_or_default(),
             sort: word("sort").unwrap_or_default(),
             datacenter: text(datacenter).to_ascii_lowercase(),
@@ -180,7 +194,9 @@ impl Place {
     /// decoded, that slash looks like a path separator. This method therefore takes the name from the undecoded
     /// `raw_path`.
     pub(super) fn with_escaped_name(mut self, raw_path: &str) -> Self {
-        let escaped = raw_path.split('/').nth(4).and_then(path::decode).filter(|name| name.contains(&b'/'));
+        // The name follows the datacenter and the section.
+        let position = self.root.as_str().matches('/').count() + 2;
+        let escaped = raw_path.split('/').nth(position).and_then(path::decode).filter(|name| name.contains(&b'/'));
         if let (Page::Services(Some(name)) | Page::Nodes(Some(name)), Some(escaped)) = (&mut self.page, escaped) {
             *name = text(&escaped);
         }
@@ -194,7 +210,12 @@ impl Place {
             Page::Folder(key) | Page::Key(key) | Page::KeyTool(_, key) => key.len(),
             _ => 0,
         };
-        Self::new(&self.datacenter, if name_bytes > NAME_BYTES { Page::Unknown } else { page })
+        self.in_datacenter(&self.datacenter, if name_bytes > NAME_BYTES { Page::Unknown } else { page })
+    }
+
+    /// Returns the URL of a page in any datacenter.
+    pub(super) fn in_datacenter(&self, datacenter: &str, page: Page) -> Self {
+        Self::new(&self.root, datacenter, page)
     }
 
     /// Returns the URL of another page. The new URL keeps the current search text and the list's page number.
@@ -252,7 +273,7 @@ impl Place {
             Page::Find => named("find", None),
             Page::Unknown => named("unknown", None),
         };
-        (format!("/ui/{}/{below}", path::encode(self.datacenter.as_bytes())), query_name)
+        (format!("{}{}/{below}", self.root, path::encode(self.datacenter.as_bytes())), query_name)
     }
 }
 
@@ -293,11 +314,11 @@ mod tests {
 
     /// Parses a URL. Asserts that the path is already normalized, so that neither browsers nor the handler would
     /// rewrite the path.
-    fn parsed(url: &str) -> Option<Place> {
+    fn parsed(root: &UiPath, url: &str) -> Option<Place> {
         let (raw, query) = url.split_once('?').unwrap_or((url, ""));
         let path = path::decode(raw).unwrap();
         assert_eq!(path::clean(&path), None, "{url}");
-        Place::parse(&path, &Params::parse(query)).map(|place| place.with_escaped_name(raw))
+        Place::parse(root, &root.to_standard(&path)?, &Params::parse(query)).map(|place| place.with_escaped_name(raw))
     }
 
     #[test]
@@ -317,22 +338,26 @@ mod tests {
             ("/ui/dc1/kv/recreate", Page::Key("recreate".into())),
             ("/ui/dc1/acls", Page::Access(Records::Tokens, None)),
         ] {
-            assert_eq!(parsed(url), Some(Place::new("dc1", page)), "{url}");
+            for root in [UiPath::default(), UiPath::parse("/tools/consul/ui/").unwrap()] {
+                let url = url.replacen("/ui/", root.as_str(), 1);
+                assert_eq!(parsed(&root, &url), Some(Place::new(&root, "dc1", page.clone())), "{url}");
+            }
         }
         for url in ["/ui/dc1/intentions", "/ui/%3Cb%3E/services", "/ui/dc1/locks/x", "/ui/dc1/acls/other"] {
-            assert_eq!(parsed(url), None, "{url}");
+            assert_eq!(parsed(&UiPath::default(), url), None, "{url}");
         }
     }
 
     proptest! {
         #[test]
-        fn every_name_round_trips_through_its_url(name in "(/|\\.|edit|create|[a?#%&+\\\\ é<]){1,8}", byte: u8, list_page in 0..3_usize) {
+        fn every_name_round_trips_through_its_url(name in "(/|\\.|edit|create|[a?#%&+\\\\ é<]){1,8}", byte: u8, list_page in 0..3_usize, root in "(ui|kv/a)") {
+            let root = UiPath::parse(&root).unwrap();
             let key = Key::from([name.as_bytes(), &[byte]].concat());
             let folder = Key::from(format!("{name}/"));
             let named = [Page::Services(Some(name.clone())), Page::Key(name.clone().into())];
             for page in named.into_iter().chain([Page::Key(key), Page::Folder(folder)]) {
-                let place = Place { search: name.trim().to_owned(), list_page, ..Place::new("dc1", page) };
-                prop_assert_eq!(parsed(&place.to_string()), Some(place));
+                let place = Place { search: name.trim().to_owned(), list_page, ..Place::new(&root, "dc1", page) };
+                prop_assert_eq!(parsed(&root, &place.to_string()), Some(place));
             }
         }
     }

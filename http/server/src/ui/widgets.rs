@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn page_number_past_the_end_selects_the_last_page() {
         let rows: Vec<_> = (0..=2 * ROWS).collect();
-        let place = |list_page| Place { list_page, ..Place::new("dc1", Page::Servers) };
+        let place = |list_page| Place { list_page, ..Place::new(&lictor_api::UiPath::default(), "dc1", Page::Servers) };
         assert_eq!(Paged::list(&place(1), &rows).rows, &rows[ROWS..2 * ROWS]);
         let last = Paged::list(&place(usize::MAX), &rows);
         assert_eq!(last.rows, [2 * ROWS]);

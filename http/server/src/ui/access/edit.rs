@@ -234,7 +234,8 @@ fn one(records: Records, id: Uuid) -> Query {
 /// primary datacenter.
 async fn send(visitor: Visitor<'_>, records: Records, request: acl::Request) -> Result<Response, Failure> {
     let primary = visitor.ui.acl_datacenter.as_deref().ok_or_else(|| conflict("access control is disabled"))?;
-    let place = Place::new(if records == Records::Tokens { &visitor.place.datacenter } else { primary }, Page::Unknown);
+    let datacenter = if records == Records::Tokens { &visitor.place.datacenter } else { primary };
+    let place = visitor.place.in_datacenter(datacenter, Page::Unknown);
     Visitor { place: &place, ..visitor }.send(request.into()).await
 }
 
