@@ -156,6 +156,59 @@ fn other_sites_can_link_to_pages_and_do_nothing_else() {
 }
 
 #[test]
+fn content_path_is_an_alias_whose_urls_stay_below_it() {
+    for option in
+        ["-ui-content-path=a/b", r#"-hcl=ui_content_path = "/a/b""#, r#"-hcl=ui_config { content_path = "/a/b/" }"#]
+    {
+        let agent = Agent::start(&["-dev", option]);
+        agent.wait_for_leader();
+        for root in ["/a/b", "/ui"] {
+            assert_eq!(agent.get(root).header("location"), Some(&*format!("{root}/dc1/overview")), "{option}");
+            let page = agent.get(&format!("{root}/dc1/kv/"));
+            let urls: Vec<_> = page.text().split("=\"/").skip(1).filter(|url| !url.starts_with('"')).collect();
+            assert!(urls.len() > 10 && urls.iter().all(|url| url.starts_with(&root[1..])), "{}", page.text());
+        }
+        assert_eq!(ask(&agent, "GET /", &["Accept: text/html"], "").header("location"), Some("/a/b/dc1/overview"));
+        let paths = ["/a/b/lictor.js", "/v1/status/leader", "/a/b/v1/status/leader", "/a/bc", "/a/"];
+        assert_eq!(paths.map(|path| agent.get(path).status), [200, 200, 404, 404, 404]);
+    }
+}
+
+#[test]
+fn content_path_that_would_hide_the_api_only_warns() {
+    for path in ["/", "/v1/"] {
+        let agent = Agent::start(&["-dev", &format!("-ui-content-path={path}")]);
+        agent.wait_for_leader();
+        assert_eq!(agent.get("/ui/dc1/kv/").status, 200);
+        until("the warning", || agent.output().contains("would hide the API").then_some(()));
+    }
+}
+
+#[test]
+fn restrictions_apply_below_the_content_path() {
+    let restricted = r#"-hcl=http_config {
+        block_endpoints = ["/ui/dc1/locks", "/a/dc1/nodes", "/v1/kv/secret"]
+        allow_write_http_from = ["192.0.2.0/24"]
+    }"#;
+    let agent = Agent::start(&["-dev", "-ui-content-path=a", restricted]);
+    agent.wait_for_leader();
+    let paths = ["/a/dc1/locks", "/%61/dc1/locks", "/a/dc1/nodes", "/a/dc1/kv/secret/edit", "/a/dc1/kv/"];
+    assert_eq!(paths.map(|path| agent.get(path).status), [403, 403, 403, 403, 200]);
+    assert_eq!(ask(&agent, "POST /a/dc1/kv/", &[], "key=a&index=0&flags=0&crlf=0&value=x").status, 403);
+}
+
+#[test]
+fn unknown_datacenter_has_a_page_that_passes_a_probe_but_no_write_succeeds() {
+    let agent = Agent::start(&["-dev", GUARDED]);
+    agent.wait_for_catalog(ROOT);
+    let page = agent.get("/ui/dc9/services");
+    assert_eq!(page.status, 200);
+    assert!(page.text().contains("no datacenter named dc9") && page.text().contains("/ui/dc1/overview"));
+    assert_eq!(ask(&agent, "POST /ui/dc9/kv/", &[], "key=a&index=0&flags=0&crlf=0&value=x").status, 500);
+    assert_eq!(["/ui/dc9/keys/export", "/v1/catalog/nodes?dc=dc9"].map(|path| agent.get(path).status), [500; 2]);
+}
+
+#[test]
 fn forms_reject_stale_and_invalid_submissions() {
     let agent = dev();
     agent.put("/v1/kv/a", b"theirs");

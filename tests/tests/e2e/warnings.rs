@@ -150,6 +150,7 @@ fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
 
     secondary.end(Signal::KILL);
     wait_for_both(&other, "dc1", "Datacenter dc2 is unreachable from p.");
+    assert!(primary.get("/ui/dc2/nodes").status >= 500, "unlike an unknown datacenter, this is a failure");
     wait_for_metric(&primary, "lictor_wan_unreachable_datacenters", 1.0);
     assert!(lictor(&primary, &["force-leave", "s.dc2"]).0);
     wait_for_metric(&primary, "lictor_wan_unreachable_datacenters", 0.0);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::reader::{Failure, POLL, Reader, Sources, Visitor};
 use super::urls::Page;
-use super::widgets::Content;
+use super::widgets::{Content, ROWS, Row, heading, list};
 use super::{access, activity, find, frame, keys, locks, nodes, overview, servers, services, sign_in};
 
 /// The ratio of a page's cooldown to the duration of its last render. The cooldown is the minimum delay before the page
@@ -41,14 +41,21 @@ pub(super) async fn render(visitor: Visitor<'_>, draft: Option<Content>) -> Rend
     let (start, reader) = (Instant::now(), Reader::new(visitor));
     let (content, token, datacenters) =
         tokio::join!(content(&reader, draft), token_name(&reader), reader.datacenters());
-    let content = match (content, &token) {
+    let is_unknown = |names: &&Vec<String>| {
+        !visitor.is_local() && !names.iter().any(|name| name.eq_ignore_ascii_case(&visitor.place.datacenter))
+    };
+    // The servers page needs no answer from the datacenter, and shows what this agent knows about the WAN.
+    let alternatives = datacenters.as_ref().ok().filter(is_unknown).filter(|_| visitor.place.page != Page::Servers);
+    let content = match (content, &token, alternatives) {
         // Never discard a draft, even if the token was rejected.
-        (Ok(content), _) if has_draft => content,
-        (_, Err(failure @ Failure::UnknownToken)) => Content::failed(failure),
-        (content, _) => content.unwrap_or_else(|failure| Content::failed(&failure)),
+        (Ok(content), ..) if has_draft => content,
+        (.., Some(known)) => unknown_datacenter(&reader, known),
+        (_, Err(failure @ Failure::UnknownToken), _) => Content::failed(failure),
+        (content, ..) => content.unwrap_or_else(|failure| Content::failed(&failure)),
     };
     let is_anonymous = visitor.ui.has_access_control && visitor.token.is_empty() && !has_draft;
-    let content = if is_anonymous { sign_in::for_anonymous(&reader, content).await } else { content };
+    let content =
+        if is_anonymous && alternatives.is_none() { sign_in::for_anonymous(&reader, content).await } else { content };
     let bar = frame::bar(visitor, &token, &datacenters.unwrap_or_default());
     let sources = reader.into_sources();
     // Time spent waiting for an unresponsive server is not CPU time, so it does not lengthen the cooldown.
@@ -83,6 +90,24 @@ async fn content(reader: &Reader<'_>, draft: Option<Content>) -> Result<Content,
         (content.body)
     };
     Ok(Content { body, ..content })
+}
+
+/// Renders the page for a datacenter that is not among the `known` ones.
+///
+/// The status is 200, as in Consul, because load balancers probe UI paths with a fixed datacenter name. Nothing has
+/// failed on this agent, and the datacenter may exist without having joined yet.
+fn unknown_datacenter(reader: &Reader<'_>, known: &[String]) -> Content {
+    reader.poll();
+    let place = reader.place;
+    let mut names: Vec<_> = known.iter().take(ROWS).collect();
+    names.sort();
+    let rows: Vec<_> = names.iter().map(|name| Row::new(place.in_datacenter(name, Page::Overview), name)).collect();
+    let body = html! {
+        p.lead { "This agent knows no datacenter named " (place.datacenter) ". The name may be wrong, or its servers may not have joined." }
+        (heading("Known datacenters", known.len()))
+        (list(&rows))
+    };
+    Content::new("Unknown datacenter", &body)
 }
 
 /// Returns the display name of the request's token, or `None` if there is no token or access control is disabled.
