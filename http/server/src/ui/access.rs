@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use lictor_core::api::acl::{
     self, ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Kind, Link, Policy, Query, Role, RuleSet,
-    Token,
+    ServiceIdentity, Token,
 };
 use maud::{Markup, html};
 use uuid::Uuid;
@@ -26,17 +26,25 @@ pub(super) use edit::{delete, form_page, save};
 /// The maximum number of bytes of ACL rules to display.
 const RULES_BYTES: usize = 128 << 10;
 
+/// The maximum number of policies, roles and identities in a table row.
+const SHOWN_GRANTS: usize = 8;
+
 /// A token, policy or role as shown in a list.
 struct Summary {
     records: Records,
     id: Uuid,
     name: String,
-    note: String,
+    /// What a token or role grants, one source of rules each, or the description of a policy.
+    notes: Vec<String>,
 }
 
 impl Summary {
     fn row(&self, to: Place) -> Row {
-        Row { note: self.note.clone(), ..Row::new(to, &self.name) }
+        Row { note: self.notes.join(", "), ..Row::new(to, &self.name) }
+    }
+
+    fn is_found(&self, search: &Search) -> bool {
+        [&self.name, &self.id.to_string()].into_iter().chain(&self.notes).any(|text| search.matches(text))
     }
 
     const fn page(&self) -> Page {
@@ -63,7 +71,7 @@ pub(super) async fn page(reader: &Reader<'_>, records: Records, opened: Option<U
         Some(id) => record(reader, &all, id).await?,
         None => {
             let mut found = summaries(&all);
-            found.retain(|one| [&one.name, &one.note, &one.id.to_string()].iter().any(|text| search.matches(text)));
+            found.retain(|one| one.is_found(&search));
             listing(place, records, &found)
         }
     };
@@ -75,21 +83,25 @@ fn listing(place: &Place, records: Records, found: &[Summary]) -> Content {
     let rows = html! {
         @for one in paged.rows {
             tr data-key=(one.id.to_string()) {
-                td { (link(&place.to(one.page()), &one.name)) }
-                td.wide { (name(&one.note)) }
+                td.title { (link(&place.to(one.page()), &one.name)) }
+                td.rest {
+                    @for note in one.notes.iter().take(SHOWN_GRANTS) { div { (name(note)) } }
+                    (more(one.notes.len(), SHOWN_GRANTS))
+                    @if one.notes.is_empty() { span.soft { "no policies, roles or identities" } }
+                }
                 td.num.optional { code { (one.id.to_string()) } }
             }
         }
     };
     let titles = match records {
-        Records::Tokens => ["Description", "Policies and roles", "~Accessor"],
+        Records::Tokens => ["Description", "Grants", "~Accessor"],
         Records::Policies => ["Name", "Description", "~ID"],
-        Records::Roles => ["Name", "Policies", "~ID"],
+        Records::Roles => ["Name", "Grants", "~ID"],
     };
     let body = html! {
         p.lead { (explanation(records)) }
         div.buttons.tools { a.button.primary href=(place.to(Page::AccessForm(records, None))) { "New " (noun(records)) } }
-        (search_field(place, "Filter by name or ID"))
+        (search_field(place, if records == Records::Policies { "Filter by name or ID" } else { "Filter by name, grant or ID" }))
         @if found.is_empty() { (nothing(place, records.name())) } @else { (table(title(records), &titles, &rows)) }
         (paged.links)
     };
@@ -162,26 +174,42 @@ const fn explanation(records: Records) -> &'static str {
     }
 }
 
+/// Names each policy, role and identity in `grants`.
+fn describe_grants(grants: &Grants) -> Vec<String> {
+    let policies = grants.policies.iter().map(|policy| format!("policy {}", policy.name));
+    let roles = grants.roles.iter().map(|role| format!("role {}", role.name));
+    let services = grants.services.iter().map(|service| format!("service identity {}", describe_service(service)));
+    let nodes = grants.nodes.iter().map(|node| format!("node identity {} in {}", node.name, node.datacenter));
+    policies.chain(roles).chain(services).chain(nodes).collect()
+}
+
+/// Returns a service identity's name, with its datacenters unless it is valid in all.
+fn describe_service(ServiceIdentity { name, datacenters }: &ServiceIdentity) -> String {
+    if datacenters.is_empty() { name.clone() } else { format!("{name} in {}", datacenters.join(", ")) }
+}
+
 /// Returns the summaries of the records, sorted by name.
 fn summaries(all: &acl::Records) -> Vec<Summary> {
-    let linked = |grants: &Grants| {
-        grants.policies.iter().chain(&grants.roles).map(|link| &*link.name).collect::<Vec<_>>().join(", ")
-    };
     let of_token = |token: &Token| {
-        let note = token.details.as_ref().map(|details| linked(&details.grants)).unwrap_or_default();
-        Summary { records: Records::Tokens, id: token.accessor(), name: name_of(token), note }
+        let mut notes = token.details.as_ref().map(|details| describe_grants(&details.grants)).unwrap_or_default();
+        match token.kind {
+            Kind::Management => notes.insert(0, "unrestricted access".to_owned()),
+            Kind::Client if !token.rules.trim().is_empty() => notes.push("legacy rules".to_owned()),
+            Kind::Client => {}
+        }
+        Summary { records: Records::Tokens, id: token.accessor(), name: name_of(token), notes }
     };
     let of_policy = |policy: &Arc<Policy>| Summary {
         records: Records::Policies,
         id: policy.id,
         name: policy.name.clone(),
-        note: policy.description.clone(),
+        notes: vec![policy.description.clone()],
     };
     let of_role = |role: &Role| Summary {
         records: Records::Roles,
         id: role.id,
         name: role.name.clone(),
-        note: linked(&role.grants),
+        notes: describe_grants(&role.grants),
     };
     let mut summaries: Vec<_> = match all {
         acl::Records::Tokens(tokens) => tokens.iter().map(of_token).collect(),
@@ -310,7 +338,7 @@ fn grants(place: &Place, grants: &Grants) -> Markup {
         };
         html! { @if !links.is_empty() { (fact(title(records), all)) } }
     };
-    let services: Vec<_> = grants.services.iter().map(|service| &service.name).collect();
+    let services: Vec<_> = grants.services.iter().map(describe_service).collect();
     let nodes: Vec<_> = grants.nodes.iter().map(|node| format!("{} in {}", node.name, node.datacenter)).collect();
     html! {
         (links(Records::Policies, &grants.policies))

@@ -1,4 +1,4 @@
-//! Renders the controls of the service and node lists: the state filter and the sortable column headers.
+//! Renders the controls of the lists of services, instances and nodes: the state filter and the sortable column headers.
 
 use maud::{Markup, html};
 
@@ -34,7 +34,7 @@ pub(super) fn select<T>(place: &Place, label: &str, rows: &mut Vec<(Status, T)>)
     let chosen = STATES.iter().find(|(value, ..)| *value == place.state);
     let link = |value: &str, label: &str, count: usize| {
         let is_current = chosen.map_or("", |(value, ..)| *value) == value;
-        let to = Place { state: value.to_owned(), list_page: 0, ..place.clone() };
+        let to = Place { state: value.to_owned(), list_page: 0, detail_page: 0, ..place.clone() };
         html! { a href=(to) aria-current=[is_current.then_some("true")] { (label) " " span.num { (number(count)) } } }
     };
     let controls = html! {

@@ -96,8 +96,8 @@ fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_
         @for (id, lock) in paged.rows.iter().filter_map(|lock| Some((lock.session?, lock))) {
             @let session = sessions.get(&id).copied();
             tr {
-                td { (link(&place.to(Page::Key(lock.key.clone())), &text(&lock.key))) }
-                td { (holder(place, id, session)) }
+                td.title { (link(&place.to(Page::Key(lock.key.clone())), &text(&lock.key))) }
+                td.rest { (holder(place, id, session)) }
                 td.num.optional { (moment(session.and_then(|session| reader.time_of(session.create_index)))) }
                 td.num { (moment(reader.time_of(lock.modify_index))) }
                 td.num.optional { (lock.lock_index) }

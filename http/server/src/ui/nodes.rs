@@ -15,12 +15,9 @@ use super::lists::{self, Column};
 use super::reader::{Failure, Reader};
 use super::urls::{Page, Place};
 use super::widgets::{
-    Content, Paged, ROWS, Search, count, fact, heading, link, list, metadata, more, name, nothing, table, tags,
+    Content, Paged, ROWS, Search, count, fact, heading, link, list, metadata, more, name, nothing, row_tags, table,
 };
 use super::{locks, services, survey};
-
-/// The maximum number of metadata pairs shown in a table row.
-const SHOWN: usize = 4;
 
 const COLUMNS: [Column; 5] =
     [("Node", "name"), ("State", "state"), ("Address", "address"), ("~Checks", ""), ("~Metadata", "")];
@@ -35,7 +32,7 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
 
 /// Returns whether a node's name, address or metadata matches a search.
 pub(super) fn is_found(node: &Node, search: &Search) -> bool {
-    [&node.name, &node.address].into_iter().chain(node.meta.values()).any(|text| search.matches(text))
+    search.matches(&node.name) || search.matches(&node.address) || search.matches_metadata(&node.meta)
 }
 
 /// Returns the failing node check that determines a node's state. Service checks are ignored.
@@ -120,15 +117,15 @@ fn row(place: &Place, node: &Node, servers: &Servers, checks: &[Arc<Check>]) -> 
         None if state == Status::Unchecked => "the node has no health check of its own".to_owned(),
         None => String::new(),
     };
-    let meta: Vec<_> = node.meta.iter().filter(|(_, value)| !value.is_empty()).collect();
-    let shown: Vec<_> = meta.iter().take(SHOWN).map(|(key, value)| format!("{key}={value}")).collect();
+    let meta = node.meta.iter().filter(|(_, value)| !value.is_empty());
+    let pairs: Vec<_> = meta.map(|(key, value)| format!("{key}={value}")).collect();
     html! {
         tr data-key=(name(&node.name)) {
-            td { (link(&place.node(&node.name), &node.name)) (servers.mark(node)) }
+            td.title { (link(&place.node(&node.name), &node.name)) (servers.mark(node)) }
             td { (state.badge()) }
             td.num { (name(&node.address)) }
-            td.wide.optional.soft { (note) }
-            td.tags.optional { (tags(&shown)) (more(meta.len(), SHOWN)) }
+            td.optional.soft { (note) }
+            td.tags.optional { (row_tags(&pairs, &Search::of(place))) }
         }
     }
 }
@@ -210,10 +207,10 @@ fn service_table(place: &Place, found: &NodeServices, checks: &[Arc<Check>]) -> 
     let rows = html! {
         @for (status, service) in paged.rows {
             tr data-key=(name(&service.id)) {
-                td { (status.icon()) " " (link(&place.service(&service.name), &service.name)) }
+                td.title { (status.icon()) " " (link(&place.service(&service.name), &service.name)) }
                 td.num { (services::address(service, &found.node)) }
-                td.optional.soft { (name(&service.id)) }
-                td.wide.optional { (tags(service.tags.as_deref().unwrap_or_default())) }
+                td.optional.soft { span.whole { (name(&service.id)) } }
+                td.tags.optional { (row_tags(service.tags.as_deref().unwrap_or_default(), &Search::of(place))) }
             }
         }
     };

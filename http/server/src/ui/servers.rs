@@ -62,7 +62,7 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
             @let member = pool.iter().filter(|member| member.tags.get("id") == Some(&id)).min_by_key(|member| member.status as u8);
             @let (status, state) = member.map_or((Status::Unchecked, "unknown"), state_of);
             tr {
-                td { (status.icon()) " " (server_link(place, server.node.as_deref(), server.address)) }
+                td.title { (status.icon()) " " (server_link(place, server.node.as_deref(), server.address)) }
                 td { (role(false, server.voter)) }
                 td { (state) }
                 td.num { (server.address.to_string()) }
@@ -86,7 +86,7 @@ fn health_table(reader: &Reader<'_>, health: &Health) -> Markup {
     let rows = html! {
         @for server in servers {
             tr data-key=(server.id.0.to_string()) {
-                td {
+                td.title {
                     (if server.healthy { Status::Passing } else { Status::Critical }.icon())
                     " " (server_link(place, server.node.as_deref(), server.address))
                 }
@@ -187,7 +187,7 @@ fn members(reader: &Reader<'_>, mut members: Vec<Member>) -> Markup {
         @for member in paged.rows {
             @let (status, state) = state_of(member);
             tr data-key=(name(&member.name)) {
-                td { (status.icon()) " " (link(&place.node(&member.name), &member.name)) }
+                td.title { (status.icon()) " " (link(&place.node(&member.name), &member.name)) }
                 td.num.optional { (SocketAddr::new(member.address, member.port).to_string()) }
                 td { @if is_server(member) { "server" } @else { "client" } }
                 td { (state) }

@@ -14,14 +14,16 @@ use super::lists::{self, Column};
 use super::reader::{Failure, Reader};
 use super::survey::Survey;
 use super::urls::Place;
-use super::widgets::{Content, Paged, Search, count, heading, link, metadata, more, name, nothing, number, tags};
+use super::widgets::{
+    Content, Paged, Search, count, heading, link, metadata, more, name, nothing, number, row_tags, shared_tags, tags,
+};
 
 /// The maximum number of failure causes that a row lists. Also limits the number of nodes that are listed for each
 /// cause.
 const NAMED: usize = 3;
 
-/// The maximum number of items shown in a list. The limit applies to an instance's checks, a service's prepared queries
-/// and a row's tags.
+/// The maximum number of items shown in a list. The limit applies to an instance's checks and a service's prepared
+/// queries.
 const SHOWN: usize = 8;
 
 const COLUMNS: [Column; 5] =
@@ -79,17 +81,17 @@ fn row(place: &Place, service: &str, all_tags: &[String], instances: &[Instance]
     let state = state_of(instances);
     html! {
         tr data-key=(name(service)) {
-            td { (link(&place.service(service), service)) }
+            td.title { (link(&place.service(service), service)) }
             td { (state.badge()) }
             td.num { @if !instances.is_empty() { (number(available(instances))) " of " (number(instances.len())) } }
-            td.wide.optional.soft {
+            td.optional.soft {
                 @match state {
                     _ if instances.is_empty() => "your token cannot read any node that runs this service",
                     Status::Unchecked => "an instance has no health check",
                     _ => (name(&describe_causes(instances))),
                 }
             }
-            td.tags.optional { (tags(&all_tags[..all_tags.len().min(SHOWN)])) (more(all_tags.len(), SHOWN)) }
+            td.tags.optional { (row_tags(all_tags, &Search::of(place))) }
         }
     }
 }
@@ -153,7 +155,13 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     }
     instances.sort_by_cached_key(status_of);
     queries.retain(|query| !query.name.is_empty() && query.service.service.eq_ignore_ascii_case(service));
-    let paged = Paged::detail(reader.place, &instances);
+    let (search, shared) = (Search::of(reader.place), common_tags(&instances));
+    // The state filter counts an instance without checks as not failing.
+    let rate = |instance| Some(status_of(instance)).filter(|it| *it != Status::Unchecked).unwrap_or(Status::Passing);
+    let mut found: Vec<_> = instances.iter().filter(|one| is_found(one, &search)).map(|one| (rate(one), one)).collect();
+    let controls = lists::select(reader.place, "Filter by ID, node, address or tag", &mut found);
+    let is_filtered = !search.is_empty() || !reader.place.state.is_empty();
+    let paged = Paged::detail(reader.place, &found);
     let datacenter = if reader.visitor.is_local() { String::new() } else { format!("{}.", reader.place.datacenter) };
     let domain = reader.visitor.ui.options.domain.trim_end_matches('.');
     let body = html! {
@@ -162,8 +170,14 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
             (number(available(&instances))) " of " (count(instances.len(), "instance")) " available · "
             code { (name(service)) ".service." (datacenter) (domain) }
         }
+        (shared_tags(&shared.iter().copied().collect::<Vec<_>>()))
         (heading("Instances", instances.len()))
-        ul.cards { @for one in paged.rows { (instance(reader, &onsets, one)) } }
+        @if instances.len() > 1 || is_filtered { (controls) }
+        @if found.is_empty() {
+            (nothing(reader.place, "instances"))
+        } @else {
+            ul.cards.instances { @for (_, one) in paged.rows { (instance(reader, &onsets, one, &shared)) } }
+        }
         (paged.links)
         @if !queries.is_empty() {
             (heading("Prepared queries", queries.len()))
@@ -176,9 +190,30 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     Ok(Content::new(service, &body))
 }
 
-/// Renders a service instance with its failing checks. The other checks and the metadata are collapsed.
-fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance) -> Markup {
+fn tags_of(instance: &Instance) -> impl Iterator<Item = &str> {
+    instance.service.tags.as_deref().unwrap_or_default().iter().map(String::as_str)
+}
+
+/// Returns the tags that every instance has.
+fn common_tags(instances: &[Instance]) -> BTreeSet<&str> {
+    let sets = instances.iter().map(|instance| tags_of(instance).collect::<BTreeSet<_>>());
+    sets.reduce(|common, own| &common & &own).unwrap_or_default()
+}
+
+/// Returns whether a search matches an instance's ID, address, tags or metadata, or the name or metadata of its node.
+fn is_found(instance: &Instance, search: &Search) -> bool {
+    let Instance { node, service, .. } = instance;
+    [&service.id, &node.name, &address(service, node)].iter().any(|text| search.matches(text))
+        || tags_of(instance).any(|tag| search.matches(tag))
+        || search.matches_metadata(&service.meta)
+        || search.matches_metadata(&node.meta)
+}
+
+/// Renders a service instance with its failing checks, and without the `shared` tags. The other checks and the metadata
+/// are collapsed.
+fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance, shared: &BTreeSet<&str>) -> Markup {
     let Instance { node, service, checks } = instance;
+    let own_tags: Vec<_> = tags_of(instance).filter(|tag| !shared.contains(tag)).collect();
     let (status, checks) = (status_of(instance), Checks::of(checks));
     let [failing, others] = [&checks.failing, &checks.others].map(|some| {
         html! {
@@ -193,7 +228,7 @@ fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance) -> Markup
                 (status.icon())
                 span.name {
                     strong { (name(&service.id)) } span.soft { " on " } (link(&reader.place.node(&node.name), &node.name))
-                    (tags(service.tags.as_deref().unwrap_or_default()))
+                    (tags(&own_tags))
                 }
                 span.num { (address(service, node)) }
             }

@@ -24,6 +24,12 @@ const UNBROKEN_BYTES: usize = 16;
 /// The maximum number of tags or metadata pairs to display.
 const MAX_TAGS: usize = 32;
 
+/// The maximum number of tags in a table row.
+const ROW_TAGS: usize = 4;
+
+/// The length in bytes above which a tag counts as configuration rather than a label, like Traefik's routing rules.
+const LABEL_BYTES: usize = 40;
+
 /// The main part of a page, or one of its panes.
 pub(super) struct Content {
     pub(super) title: String,
@@ -75,6 +81,12 @@ impl Search {
 
     pub(super) fn matches(&self, text: &str) -> bool {
         self.is_empty() || text.to_lowercase().contains(&self.0)
+    }
+
+    /// Returns whether a metadata value matches. A search that contains `=` also matches pairs as `key=value`.
+    pub(super) fn matches_metadata(&self, meta: &BTreeMap<String, String>) -> bool {
+        let has_key = self.0.contains('=');
+        meta.iter().any(|(key, value)| self.matches(value) || has_key && self.matches(&format!("{key}={value}")))
     }
 }
 
@@ -184,7 +196,8 @@ pub(super) fn heading(title: &str, count: usize) -> Markup {
 }
 
 /// Renders a table. To hide a column on narrow screens, start its title with `~` and give its cells the class
-/// `optional`.
+/// `optional`. A cell of the class `title` holds the row's name. It does not wrap on wide screens, and has its own line
+/// on narrow ones, like a cell of the class `rest`.
 pub(super) fn table(label: &str, titles: &[&str], rows: &Markup) -> Markup {
     scrolling_table(label, &html! { @for title in titles { (column_header(title)) } }, rows)
 }
@@ -214,6 +227,32 @@ pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Markup {
     html! {
         @for tag in tags.iter().take(MAX_TAGS) { " " span.tag { (clip(tag.as_ref(), 128)) } }
         (more(tags.len(), MAX_TAGS))
+    }
+}
+
+/// Renders the few tags that fit into a table row: those that match `search`, and then the short ones.
+pub(super) fn row_tags<T: AsRef<str>>(tags: &[T], search: &Search) -> Markup {
+    let all = || tags.iter().map(T::as_ref);
+    let is_found = |tag: &&str| !search.is_empty() && search.matches(tag);
+    let labels = all().filter(|tag| tag.len() <= LABEL_BYTES && !is_found(tag));
+    let mut shown: Vec<_> = all().filter(is_found).chain(labels).take(ROW_TAGS).collect();
+    if shown.is_empty() {
+        shown.extend(all().next());
+    }
+    html! { (self::tags(&shown)) (more(tags.len(), shown.len())) }
+}
+
+/// Renders the tags that all instances of a service have. Long tags are collapsed, so that the instances stay in view.
+pub(super) fn shared_tags(tags: &[&str]) -> Markup {
+    let all = html! {
+        p.tags { @for tag in tags.iter().take(MAX_TAGS) { span.tag { (name(tag)) } " " } (more(tags.len(), MAX_TAGS)) }
+    };
+    html! {
+        @if tags.iter().any(|tag| tag.len() > LABEL_BYTES) {
+            details.shared { summary { (count(tags.len(), "tag")) " on every instance" } (all) }
+        } @else if !tags.is_empty() {
+            div.shared { (all) }
+        }
     }
 }
 
@@ -304,6 +343,16 @@ mod tests {
         assert_eq!(last.rows, [2 * ROWS]);
         assert!(last.links.0.contains("servers?page=2") && !last.links.0.contains("Next"), "{}", last.links.0);
         assert_eq!(Paged::list(&place(3), &rows[..0]).links.0, "");
+    }
+
+    #[test]
+    fn row_shows_matching_and_short_tags() {
+        let rule = "traefik.http.routers.shop.rule=Host(`shop.example.com`)";
+        let shown = |tags: &[&str], search: &str| row_tags(tags, &Search(search.to_owned())).0;
+        let unfiltered = shown(&[rule, "prod"], "");
+        assert!(unfiltered.contains("prod") && !unfiltered.contains(rule) && unfiltered.contains("and 1 more"));
+        assert!(shown(&["a", "b", "c", "d", rule], "host(").contains(rule));
+        assert!(shown(&[rule], "").contains(rule));
     }
 
     #[test]

@@ -126,7 +126,7 @@ fn rule_table(place: &Place, rules: &[Rule], sources: &[Source]) -> Markup {
                     }
                 }
                 td.num { strong { (rule.access.to_string()) } }
-                td {
+                td.rest {
                     @for (position, source) in rule.sources.iter().take(SHOWN_SOURCES).map(|one| &sources[*one]).enumerate() {
                         @if position > 0 { ", " }
                         @match source.policy {

@@ -212,7 +212,7 @@ impl Plan {
         let rows = html! {
             @for op in writes.iter().take(ROWS) {
                 tr {
-                    td.wide { (name(&text(&op.key))) }
+                    td { (name(&text(&op.key))) }
                     td.num { @if op.index == Index(0) { "new" } @else { strong { "replaced" } } }
                     td.num { (size(op.value.len())) }
                 }
@@ -310,7 +310,7 @@ pub(super) async fn delete_page(reader: &Reader<'_>, folder: &Key) -> Result<Con
     let (keys, locked) = (count(entries.len(), "key"), entries.iter().filter(|entry| entry.session.is_some()).count());
     let rows = html! {
         @for entry in entries.iter().take(ROWS) {
-            tr { td.wide { (link(&place.to(Page::Key(entry.key.clone())), &text(&entry.key))) } td.num { (size(entry.value.len())) } }
+            tr { td { (link(&place.to(Page::Key(entry.key.clone())), &text(&entry.key))) } td.num { (size(entry.value.len())) } }
         }
     };
     let effect =
