@@ -1,7 +1,5 @@
 //! Tests of the web UI's key editor and folder tools.
 
-use std::path::Path;
-
 use lictor_tests::browser::{Browser, Tab};
 use lictor_tests::{Agent, until};
 use serde_json::{Value, json};
@@ -13,8 +11,7 @@ fn value(tab: &Tab<'_>) -> Value {
     tab.call("inputValue", &json!(["#value"]))
 }
 
-/// Checks that the key editor validates JSON and detects conflicting changes. With `LICTOR_WRITE=1`, also writes a
-/// screenshot for `docs/guide/ui.md`.
+/// Checks that the key editor validates JSON and detects conflicting changes.
 #[test]
 fn editor_validates_json_and_detects_conflicting_changes() {
     let Some(browser) = Browser::start() else { return };
@@ -59,9 +56,6 @@ fn editor_validates_json_and_detects_conflicting_changes() {
     tab.press("#value", "Control+Enter");
     tab.wait_for_text("#theirs del", "10s");
     assert_eq!((value(&tab), stored()), (json!(mine), theirs.to_owned()));
-    if std::env::var_os("LICTOR_WRITE").is_some() {
-        tab.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guide/ui/conflict.png"));
-    }
     tab.click("text=Replace their value with mine");
     tab.wait_for_text("#flash", "The key was saved.");
     assert_eq!(stored(), mine.replace('\n', "\r\n"));

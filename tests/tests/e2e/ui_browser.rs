@@ -1,4 +1,5 @@
-//! Tests of the web UI in a browser. With `LICTOR_WRITE=1`, these tests write the screenshots for `docs/guide/ui.md`.
+//! Tests of the web UI in a browser, and the helpers of all such tests. With `LICTOR_WRITE=1`, [`picture`] writes the
+//! screenshots for `docs/guide/ui.md`.
 
 use std::path::Path;
 
@@ -8,9 +9,15 @@ use lictor_tests::cluster::{joining, leader, server_of, wait_for_voters};
 use lictor_tests::{Agent, until};
 use serde_json::{Value, json};
 
-use crate::ui::{GUARDED, HOSTILE, ROOT, register, write};
+use crate::ui::{GUARDED, HOSTILE, ROOT, register};
 
-const REFUSED: &str = "Get \"http://10.0.1.4:8080/health\": dial tcp 10.0.1.4:8080: connect: connection refused";
+const REFUSED: &str = "Get \"http://10.0.1.9:8080/health\": dial tcp 10.0.1.9:8080: connect: connection refused";
+
+/// The dead node in the data of [`fill_datacenter`].
+pub(crate) const DEAD_NODE: &str = "ip-10-20-7-27.eu-central-1.compute.internal";
+
+/// A folder with keys in the data of [`fill_datacenter`].
+pub(crate) const FOLDER: &str = "config/production/payments-api-gateway/";
 
 pub(crate) fn url(agent: &Agent, path: &str) -> String {
     format!("http://{}{path}", agent.address())
@@ -34,21 +41,73 @@ pub(crate) fn visit(tab: &Tab<'_>, link: &str, heading: &str) {
     tab.assert_sound();
 }
 
-/// Registers the services of an example shop, and makes one of the services hold a lock.
-fn open_shop(agent: &Agent) {
-    for (service, node, status, output) in [
-        ("api", "c2", "passing", "HTTP GET http://10.0.1.2:8080/health: 200 OK"),
-        ("api", "c4", "passing", "HTTP GET http://10.0.1.4:8080/health: 200 OK"),
-        ("cache", "c2", "passing", ""),
-        ("legacy", "c4", "", ""),
-        ("pay", "c2", "passing", "HTTP GET http://10.0.1.2:8080/health: 200 OK"),
-        ("pay", "c4", "passing", "HTTP GET http://10.0.1.4:8080/health: 200 OK"),
-        ("search", "c2", "warning", "the index takes 93 % of its disk"),
-    ] {
-        register(agent, service, node, status, output);
-    }
-    let session = write(agent, "/v1/session/create", &json!({ "Name": "pay-c2", "Node": "c2", "Checks": [] }));
-    agent.put(&format!("/v1/kv/pay/leader?acquire={}", session["ID"].as_str().unwrap()), b"c2");
+/// Fills an agent with the realistic datacenter of `tests/browser/datacenter.js`. `token` is the management token, or
+/// empty if access control is disabled.
+pub(crate) fn fill_datacenter(browser: &Browser, agent: &Agent, token: &str) {
+    agent.wait_for_catalog(token);
+    until("history is available", || {
+        (agent.ask("PUT", &format!("/v1/history/prefix/config/?token={token}"), b"").status == 200).then_some(())
+    });
+    let mut node = browser.namespace().command("node");
+    node.args([concat!(env!("CARGO_MANIFEST_DIR"), "/browser/datacenter.js"), &agent.address().to_string(), token]);
+    let output = node.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Returns one page of each kind, as a path below the datacenter and a part of the heading. The agent must be
+/// [`GUARDED`], and hold the data of [`fill_datacenter`].
+pub(crate) fn every_page(agent: &Agent) -> Vec<(String, &'static str)> {
+    let id = |list: &str, field: &str, start: &str| {
+        let all = agent.get(&format!("/v1/{list}?token={ROOT}")).json();
+        let one = all.as_array().unwrap().iter().find(|one| one[field].as_str().unwrap().starts_with(start)).unwrap();
+        one.get("AccessorID").unwrap_or(&one["ID"]).as_str().unwrap().to_owned()
+    };
+    let (token, session) = (id("acl/tokens", "Description", "Deployment"), id("session/list", "Name", "inventory"));
+    let (policy, role) = (id("acl/policies", "Name", "payments"), id("acl/roles", "Name", "platform"));
+    [
+        ("overview", "Overview"),
+        ("services", "Services"),
+        ("services/payments-api-gateway", "payments-api-gateway"),
+        ("nodes", "Nodes"),
+        (&format!("nodes/{DEAD_NODE}"), DEAD_NODE),
+        (&format!("kv/{FOLDER}"), FOLDER),
+        (&format!("kv/{FOLDER}rate-limits.json/edit"), "rate-limits.json"),
+        (&format!("keys/history?name={FOLDER}rate-limits.json"), "rate-limits.json"),
+        ("keys/new", "New key"),
+        ("keys/import", "Import keys"),
+        ("keys/delete?name=config/", "Delete a folder"),
+        ("locks", "Locks"),
+        (&format!("locks/{session}"), "leader election"),
+        ("servers", "Servers"),
+        ("activity", "Activity"),
+        ("find?q=re", "Results"),
+        ("acls/tokens", "Tokens"),
+        (&format!("acls/tokens/{token}"), "Deployment"),
+        (&format!("acls/tokens/{token}/edit"), "Edit token"),
+        ("acls/policies", "Policies"),
+        (&format!("acls/policies/{policy}"), "payments"),
+        (&format!("acls/policies/{policy}/edit"), "Edit policy"),
+        ("acls/roles", "Roles"),
+        (&format!("acls/roles/{role}"), "platform"),
+        (&format!("acls/roles/{role}/edit"), "Edit role"),
+        ("../dc9/services", "Unknown datacenter"),
+    ]
+    .map(|(page, heading): (&str, &'static str)| (page.to_owned(), heading))
+    .into()
+}
+
+/// Signs in on the page that asks for a token.
+pub(crate) fn sign_in_as_root(tab: &Tab<'_>) {
+    tab.fill("#first-secret", ROOT);
+    tab.press("#first-secret", "Enter");
+    tab.wait_for_text("#token", "Master Token");
+}
+
+/// Opens a page with the UI's own script, as a click on a link does, and waits for the heading.
+#[track_caller]
+pub(crate) fn navigate(tab: &Tab<'_>, url: &str, heading: &str) {
+    tab.evaluate(&format!("lictor.go({})", json!(url)));
+    tab.wait_for_text("h1", heading);
 }
 
 #[test]
@@ -65,35 +124,38 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     let s1 = start(options(1));
     let (s2, s3) = (start(joining(options(2), &s1)), start(joining(options(3), &s1)));
     wait_for_voters(&s1, &[&s1, &s2, &s3]);
-    open_shop(&s1);
+    fill_datacenter(&browser, &s1, "");
+    register(&s1, "redis", "worker", "passing", "");
 
-    let tab = browser.open_with(&url(&s1, "/"), &window(1180, 620, "light"));
+    let tab = browser.open_with(&url(&s1, "/"), &window(1280, 625, "light"));
     tab.evaluate("window.isTheSameLoad = true");
     let healthy = "All 3 servers are healthy. Writes work, and the cluster can tolerate 1 server failure.";
     tab.wait_for_text("#banner", healthy);
-    tab.wait_for_text(".causes li", "the index takes 93 % of its disk on c2");
+    tab.wait_for_text(".causes li", "Moving shards to a larger volume");
     tab.assert_sound();
+    picture(&tab, "overview");
     visit(&tab, "nav >> text=Nodes", "Nodes");
-    visit(&tab, "td a:text-is('c2')", "c2");
+    visit(&tab, "td a >> nth=0", DEAD_NODE);
     visit(&tab, "nav >> text=Locks", "Locks");
-    tab.wait_for_text("tr", "pay-c2 on c2");
-    visit(&tab, "td >> text=pay-c2", "pay-c2");
-    visit(&tab, "td >> text=pay/leader", "pay/leader");
-    tab.wait_for_text("dd", "pay-c2 on c2");
+    let holder = "kafka-connect-s3-sink leader election on ip-10-20-22-90";
+    tab.wait_for_text("tr", holder);
+    visit(&tab, "td >> text=s3-sink leader election", "leader election");
+    visit(&tab, "td >> text=s3-sink/leader", "s3-sink/leader");
+    tab.wait_for_text("dd", holder);
     visit(&tab, "nav >> text=Servers", "Servers");
     tab.wait_for_text("tr", "leader");
     tab.press("body", "/");
-    tab.fill("#find input:focus", "PAY");
+    tab.fill("#find input:focus", "RE");
     tab.press(":focus", "Enter");
-    tab.wait_for_text("main a", "pay/leader");
+    tab.wait_for_text("main a", "scheduler/leader");
     tab.assert_sound();
-    visit(&tab, "main a:has(:text-is('pay'))", "pay");
+    visit(&tab, "main a:has(:text-is('redis'))", "redis");
 
     tab.click(".below > details > summary >> nth=0");
-    register(&s1, "pay", "c4", "critical", REFUSED);
+    register(&s1, "redis", "worker", "critical", REFUSED);
     tab.wait_for_text("pre", REFUSED);
-    tab.wait_for_text(".lead", "Degraded · 1 of 2 instances available");
-    tab.wait_for_text("details[open] summary:focus", "1 passing check");
+    tab.wait_for_text(".lead", "Degraded · 3 of 4 instances available");
+    tab.wait_for_text("details[open] summary:focus", "2 passing checks");
     tab.click("summary:focus");
 
     // Kill the leader first, unless the tab is connected to it.
@@ -102,8 +164,8 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     tab.wait_for_text("#banner", "1 of 3 servers is not healthy. Writes work, but will stop if one more server fails.");
     tab.wait_for_text("#banner", "silent since");
     visit(&tab, "nav >> text=Overview", "Overview");
-    tab.wait_for_text(".causes li", "the node is not responding");
-    tab.wait_for_text(".events li", "stopped responding");
+    tab.wait_for_text(".causes li:has-text('Node s')", "the node is not responding");
+    tab.wait_for_text(".events li:has-text('Node s')", "stopped responding");
     tab.assert_sound();
     let phone = browser.open_with(&url(&s1, "/ui/dc1/services"), &window(390, 620, "dark"));
     phone.assert_sound();
@@ -115,7 +177,7 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     visit(&tab, "nav >> text=Servers", "Servers");
     tab.wait_for_text("main", "No leader is responding");
     visit(&tab, "nav >> text=Services", "Services");
-    tab.wait_for_text("td", "c4: connection refused");
+    tab.wait_for_text("td", "worker: connection refused");
     tab.wait_for_text("#last-known", "Current health is unknown");
 
     s1.end(Signal::KILL);
