@@ -88,11 +88,9 @@ spec:
             - name: POD_IP
               valueFrom:
                 fieldRef: { fieldPath: status.podIP }
-            - name: GOSSIP_KEY
-              valueFrom:
-                secretKeyRef: { name: lictor, key: gossip-key }
-            - name: CONSUL_LOCAL_CONFIG
-              value: '{"encrypt": "$(GOSSIP_KEY)"}'
+            # Images of 0.6.0 and earlier ignore this variable, and would start a new cluster without encryption.
+            - name: LICTOR_ENCRYPT_FILE
+              value: /run/secrets/lictor/gossip-key
           ports:
             - { name: http, containerPort: 8500 }
           readinessProbe:
@@ -110,9 +108,12 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /consul/data }
             - { name: config, mountPath: /consul/config }
+            - { name: secrets, mountPath: /run/secrets/lictor, readOnly: true }
             - { name: tmp, mountPath: /tmp }
       volumes:
         - { name: config, emptyDir: { medium: Memory } }
+        # The files belong to root and to `fsGroup`. 288 is the mode 0440.
+        - { name: secrets, secret: { secretName: lictor, defaultMode: 288 } }
         - { name: tmp, emptyDir: {} }
   volumeClaimTemplates:
     - metadata:
