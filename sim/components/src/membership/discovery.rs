@@ -12,6 +12,7 @@ use lictor_core::io::{Input, PoolEvent};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
+use super::routes;
 use crate::harness::cluster::{Cluster, millis};
 use crate::harness::peers::{self, US, address, ip, secs};
 use crate::harness::{CheckOutcome, RngExt as _};
@@ -263,5 +264,56 @@ pub(super) fn completeness(rng: &mut Rng) -> CheckOutcome {
         cluster.run(interval);
         same!(RULE, cluster.lookups.len(), usize::from(!is_complete), "the attempts with the members {members:?}");
     }
+    Ok(())
+}
+
+/// Runs the agent for `seconds`, and answers each lookup with the agent's own address. Returns the seconds at which the
+/// agent started an attempt. The agent must have joined once, and have only one entry.
+fn attempts_during(cluster: &mut Cluster, seconds: u64) -> Vec<u64> {
+    let mut starts = Vec::new();
+    for second in 1..=seconds {
+        cluster.run(secs(1));
+        for text in std::mem::take(&mut cluster.lookups) {
+            starts.push(second);
+            let answer = match text.as_str() {
+                HOST => Input::Resolved { name: text, addresses: vec![ip(US)] },
+                _ => Input::Discovered { command: text, output: Ok(ip(US).to_string().into()) },
+            };
+            cluster.feed(US, answer);
+        }
+    }
+    starts
+}
+
+/// Checks that an agent without a leader makes fewer lookups while it knows a live server, but still one a minute. The
+/// backoff must end with the outage and with the last server, and must not apply to a host name.
+pub(super) fn backoff(rng: &mut Rng) -> CheckOutcome {
+    const RULE: &str = "join/backoff";
+    let entry = *rng.pick(&["exec=list", "provider=aws tag_key=a tag_value=b", HOST]);
+    let interval = *rng.pick(&[1, 5, 30]);
+    let mut config = if rng.one_in(2) { peers::server(US) } else { peers::client(US) };
+    config.gossip.retry_join = vec![entry.to_owned()];
+    config.gossip.retry_interval = secs(interval);
+    let mut cluster = Cluster::single(&config, rng);
+    cluster.gossip(9, false, &[peers::alive(peers::client(9).identity(), 1)]);
+    cluster.gossip(9, false, &[peers::alive(peers::server(10).identity(), 1)]);
+    let gaps = |starts: &[u64]| starts.windows(2).map(|pair| pair[1] - pair[0]).collect::<Vec<_>>();
+
+    let outage = attempts_during(&mut cluster, 300);
+    let problem = format_args!("{entry} with an interval of {interval} s was tried at {outage:?}");
+    require!(outage.len() >= 5 && gaps(&outage).iter().all(|gap| (interval..=50).contains(gap)), RULE, "{problem}");
+    let last_gap = if entry == HOST { interval } else { 50 };
+    require!(gaps(&outage).ends_with(&[last_gap; 2]), RULE, "{problem}");
+
+    if !config.server {
+        routes::report(&mut cluster, 10, Some((10, 1)));
+        routes::report(&mut cluster, 10, None);
+        let next_outage = attempts_during(&mut cluster, interval);
+        same!(RULE, next_outage.len(), 1, "the attempts in the first interval of the next outage");
+    }
+
+    cluster.gossip(9, false, &[peers::dead("n10", 1)]);
+    let without_server = attempts_during(&mut cluster, interval * 3);
+    same!(RULE, gaps(&without_server), vec![interval; 2], "the pauses without a live server");
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 
+use super::lookup_backoff::LookupBackoff;
 use crate::agent::action::{Action, Served};
 use crate::agent::context::Context;
 use crate::api::{Error, Response};
@@ -69,12 +70,12 @@ impl Pool {
     /// server, and a server needs any other live member. In the WAN pool, every remote datacenter must have a live
     /// server. A datacenter is ignored if all of its servers have left.
     fn is_complete(self, config: &Config, gossip: &Gossip) -> bool {
-        let mut others = gossip.members().filter(|member| member.name != *gossip.name());
         match self {
             Self::Lan if config.server => gossip.live() > 1,
-            Self::Lan => others.any(|member| member.status().is_live() && is_server(member)),
+            Self::Lan => knows_live_server(gossip),
             Self::Wan => {
                 let mut datacenters: BTreeMap<&str, bool> = BTreeMap::new();
+                let others = gossip.members().filter(|member| member.name != *gossip.name());
                 for member in others.filter(|member| member.status() != Status::Left) {
                     let datacenter = member.tags.get("dc").map_or("", String::as_str);
                     *datacenters.entry(datacenter).or_default() |= member.status().is_live();
@@ -100,6 +101,11 @@ impl Pool {
             Self::Wan => Notice::Wan(event),
         });
     }
+}
+
+/// Returns whether a pool has a live server other than this agent.
+fn knows_live_server(gossip: &Gossip) -> bool {
+    gossip.members().any(|member| member.name != *gossip.name() && member.status().is_live() && is_server(member))
 }
 
 /// A join timer.
@@ -192,6 +198,7 @@ pub(super) struct Joins {
     attempts: u32,
     /// Whether `retry_join` has ever succeeded.
     was_joined: bool,
+    lookup_backoff: LookupBackoff,
     timers: Deadlines<Due>,
 }
 
@@ -237,8 +244,16 @@ impl Joins {
         if !pool.retry(config).join.is_empty() {
             timers.set(Due::Retry, now);
         }
-        let (open, resolving) = (BTreeMap::new(), BTreeSet::new());
-        Self { pool, last: JoinId::default(), open, resolving, attempts: 0, was_joined: false, timers }
+        Self {
+            pool,
+            last: JoinId::default(),
+            open: BTreeMap::new(),
+            resolving: BTreeSet::new(),
+            attempts: 0,
+            was_joined: false,
+            lookup_backoff: LookupBackoff::default(),
+            timers,
+        }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -247,6 +262,9 @@ impl Joins {
 
     /// Runs the timers that are due. `is_served` indicates whether a leader is known.
     pub(super) fn handle_timeout(&mut self, context: &mut JoinContext<'_>, is_leaving: bool, is_served: bool) {
+        if is_served {
+            self.lookup_backoff = LookupBackoff::default();
+        }
         while let Some(due) = self.timers.pop_due(context.cx.now) {
             match due {
                 Due::Retry if is_leaving => {}
@@ -267,8 +285,28 @@ impl Joins {
         if self.was_joined && is_served && self.pool.is_complete(&context.cx.config, context.gossip) {
             self.timers.set(Due::Retry, context.cx.now + interval);
         } else {
-            self.begin(context, Purpose::Retry, &join);
+            self.begin_or_back_off(context, &join, interval, is_served);
         }
+    }
+
+    /// Starts a `retry_join` attempt, unless the agent backs off because only a leader is missing. Addresses and host
+    /// names alone cause no backoff, because they use no provider's API.
+    fn begin_or_back_off(
+        &mut self,
+        context: &mut JoinContext<'_>,
+        join: &[String],
+        interval: Duration,
+        is_served: bool,
+    ) {
+        let has_lookup = join.iter().any(|entry| discovery::lookup_command(entry).is_some());
+        let lacks_only_leader = self.was_joined && !is_served && knows_live_server(context.gossip);
+        if !has_lookup || !lacks_only_leader {
+            self.lookup_backoff = LookupBackoff::default();
+        } else if let Some(due) = self.lookup_backoff.postpone(context.cx.now, interval) {
+            self.timers.set(Due::Retry, due);
+            return;
+        }
+        self.begin(context, Purpose::Retry, join);
     }
 
     /// Starts a join that a client has requested.

@@ -4,6 +4,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `join.rs` | joining other agents, at a client's request or through `retry_join` |
+//! | `lookup_backoff.rs` | the pauses between the lookups of an agent without a leader |
 //! | `rejoin.rs` | rejoining the members that were known before a restart |
 //! | `leave.rs` | leaving the cluster gracefully |
 //! | `succession.rs` | finding a successor before the last voter leaves |
@@ -38,6 +39,7 @@ pub(super) mod key_operations;
 mod keyring;
 mod leave;
 mod leaving_members;
+mod lookup_backoff;
 mod networks;
 mod parsed_tags;
 mod past_promises;
