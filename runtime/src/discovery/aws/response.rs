@@ -6,9 +6,6 @@ use roxmltree::{Document, Node};
 
 use super::retry::Failure;
 
-/// The maximum nesting of elements. EC2 uses about a dozen levels.
-const MAX_DEPTH: usize = 32;
-
 /// One page of instances.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Page {
@@ -19,7 +16,7 @@ pub(super) struct Page {
 /// Parses a response. `address_type` is the entry's `addr_type`. Instances without such an address are skipped.
 pub(super) fn parse(status: u16, body: &[u8], address_type: &str) -> Result<Page, Failure> {
     let text = String::from_utf8_lossy(body);
-    let document = is_shallow(&text).then(|| Document::parse(text.trim_start()).ok()).flatten();
+    let document = Document::parse(text.trim_start()).ok();
     let root = document.as_ref().map(Document::root_element);
     if status != 200 {
         let code = root.and_then(|root| root.descendants().find(|node| node.tag_name().name() == "Code")?.text());
@@ -75,46 +72,6 @@ fn classify(status: u16, code: &str) -> Failure {
     }
 }
 
-/// Returns whether a document stays within [`MAX_DEPTH`]. The parser is recursive, and a stack overflow would abort the
-/// agent.
-fn is_shallow(mut text: &str) -> bool {
-    const NOT_ELEMENTS: [(&str, &str); 3] = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
-    let mut depth = 0_usize;
-    while let Some((_, tag)) = text.split_once('<') {
-        if let Some((start, end)) = NOT_ELEMENTS.iter().find(|(start, _)| tag.starts_with(start)) {
-            let Some((_, rest)) = tag[start.len()..].split_once(end) else { return false };
-            text = rest;
-            continue;
-        }
-
-        let Some(end) = end_of_tag(tag) else { return false };
-        if tag.starts_with('/') {
-            depth = depth.saturating_sub(1);
-        } else if !tag[..end].ends_with('/') {
-            depth += 1;
-        }
-        if depth > MAX_DEPTH {
-            return false;
-        }
-        text = &tag[end..];
-    }
-    true
-}
-
-/// Returns the position of the first `>` outside the values of attributes.
-fn end_of_tag(tag: &str) -> Option<usize> {
-    let mut quote = None;
-    for (position, byte) in tag.bytes().enumerate() {
-        match (quote, byte) {
-            (None, b'>') => return Some(position),
-            (None, b'"' | b'\'') => quote = Some(byte),
-            (Some(open), _) if byte == open => quote = None,
-            _ => {}
-        }
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,8 +93,8 @@ mod tests {
 
     #[test]
     fn other_documents_are_errors_and_not_empty_lists() {
-        let deep = ["<a>", "<a b='/>'>", "<a><!--></a>-->"].map(|level| level.repeat(100_000));
-        for body in deep.iter().map(String::as_str).chain(["", "<html/>", "<DescribeInstancesResponse>"]) {
+        let deep = "<a>".repeat(100_000) + &"</a>".repeat(100_000);
+        for body in [deep.as_str(), "", "<html/>", "<DescribeInstancesResponse>"] {
             assert!(parse(200, body.as_bytes(), "").is_err());
         }
     }
