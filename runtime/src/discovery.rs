@@ -1,6 +1,7 @@
 //! Runs the commands of `retry_join = ["exec=COMMAND"]`, and the lookups of `provider=` entries.
 
 mod aws;
+mod go_discover;
 
 use std::io;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use lictor_core::io::Input;
 use lictor_core::log_text::truncate;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::check_runner::HttpClient;
 use crate::error::describe;
 use crate::process::{Tracked, shell};
 use crate::task_tracker::TaskTracker;
-pub use aws::check_ec2_location;
+pub use aws::{check_ec2_location, ignored_aws_settings};
 
 /// The wrapper script for a discovery command. It runs the command `$1` with the shell `$0`, prints the exit code to
 /// standard error, and then kills its own process group.
@@ -48,33 +49,68 @@ async fn look_up(tasks: &TaskTracker, client: &HttpClient, command: &str) -> Res
             let addresses = aws::addresses(client, &entry).await.map_err(|why| format!("failed: {why}"))?;
             Ok(addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ").into())
         }
-        Some(_) => run_discover(tasks, command).await,
-        None => run(tasks, &shell(), command, discovery::TIMEOUT).await,
+        Some(entry) => run_discover(tasks, &entry, command).await.map_err(|why| format!("failed: `discover` {why}")),
+        None => run(tasks, &shell(), command, discovery::TIMEOUT).await?.into_output(),
     }
 }
 
-/// Runs go-discover. Its messages are discarded, because they may repeat the entry's credentials.
-async fn run_discover(tasks: &TaskTracker, command: &str) -> Result<Bytes, String> {
+/// Runs go-discover, and returns the addresses that it prints.
+async fn run_discover(tasks: &TaskTracker, entry: &CloudEntry, command: &str) -> Result<Bytes, String> {
     // The command is quoted for a POSIX shell, which `$SHELL` need not be.
-    let cause = match run(tasks, "/bin/sh", &format!("exec 2>/dev/null; {command}"), discovery::TIMEOUT).await {
-        Ok(output) if output.contains(&b'=') => "printed something other than addresses".to_owned(),
-        Ok(output) => return Ok(output),
-        Err(cause) => cause,
-    };
-    Err(format!("failed: `discover` {cause}: for details, run `discover addrs` with the entry"))
+    let started = Instant::now();
+    let mut exit = run(tasks, "/bin/sh", command, discovery::TIMEOUT).await?;
+
+    // The option `-q` also suppresses the error. The first run needs the option, because the messages about a large
+    // account could exceed the limit on output.
+    if !exit.is_success() && go_discover::error_message(entry, &exit.errors).is_empty() {
+        let time_left = discovery::TIMEOUT.saturating_sub(started.elapsed());
+        exit = run(tasks, "/bin/sh", &command.replacen(" -q ", " ", 1), time_left).await.unwrap_or(exit);
+    }
+
+    exit.errors = go_discover::error_message(entry, &exit.errors);
+    let output = exit.into_output()?;
+    if output.contains(&b'=') {
+        return Err(
+            "printed something other than addresses: for details, run `discover addrs` with the entry".to_owned()
+        );
+    }
+    Ok(output)
 }
 
-/// Runs a command and returns its standard output. Dropping the future stops the command.
-async fn run(tasks: &TaskTracker, shell: &str, command: &str, limit: Duration) -> Result<Bytes, String> {
+/// The result of a command that has exited.
+#[derive(Debug)]
+struct Exit {
+    /// The exit code, as the shell prints it.
+    code: String,
+    output: Vec<u8>,
+    errors: String,
+}
+
+impl Exit {
+    fn is_success(&self) -> bool {
+        self.code == "0"
+    }
+
+    /// Returns the standard output. Fails with the exit code and the standard error unless the command has succeeded.
+    fn into_output(self) -> Result<Bytes, String> {
+        if self.is_success() {
+            Ok(self.output.into())
+        } else if self.errors.is_empty() {
+            Err(format!("exited with code {}", self.code))
+        } else {
+            Err(format!("exited with code {}: {:?}", self.code, truncate(&self.errors, QUOTED_BYTES)))
+        }
+    }
+}
+
+/// Runs a command until it exits. Dropping the future stops the command.
+async fn run(tasks: &TaskTracker, shell: &str, command: &str, limit: Duration) -> Result<Exit, String> {
     let late = |_| Err(format!("was killed because it did not finish within {limit:?}"));
     let (output, errors) = timeout(limit, collect(tasks, shell, command)).await.unwrap_or_else(late)?;
     let errors = String::from_utf8_lossy(&errors);
     let Some((errors, report)) = errors.rsplit_once(EXIT_CODE) else { return Err("was killed by a signal".to_owned()) };
-    match (report.lines().next().unwrap_or_default(), errors.trim()) {
-        ("0", _) => Ok(output.into()),
-        (code, "") => Err(format!("exited with code {code}")),
-        (code, errors) => Err(format!("exited with code {code}: {:?}", truncate(errors, QUOTED_BYTES))),
-    }
+    let code = report.lines().next().unwrap_or_default().to_owned();
+    Ok(Exit { code, output, errors: errors.trim().to_owned() })
 }
 
 /// Starts a command, and returns its standard output and standard error once both streams are closed.

@@ -63,7 +63,7 @@ pub use data_dir::DataDir;
 #[allow(deprecated)]
 pub use descriptors::share_of_files;
 #[doc(hidden)]
-pub use discovery::check_ec2_location;
+pub use discovery::{check_ec2_location, ignored_aws_settings};
 pub use disk::{FilesError, Quota};
 pub use error::StartError;
 pub use gossip::GossipSockets;

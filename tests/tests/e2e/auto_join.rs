@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 
 use lictor_tests::agent::Process;
@@ -17,6 +18,7 @@ use lictor_tests::{Agent, cluster, until};
 use tempfile::TempDir;
 
 const ENTRY: &str = "provider=aws tag_key=role tag_value=\"a b\"";
+const KEY: &str = "access_key_id=KEY secret_access_key=hunter2";
 /// A part of every secret in these tests.
 const SECRET: &str = "hunter2";
 
@@ -54,10 +56,43 @@ impl Cloud {
 
     /// Starts an agent that makes a single attempt to join.
     fn agent(&self, entry: &str) -> Agent {
+        self.agent_with(entry, &[])
+    }
+
+    /// Starts an agent like [`agent`](Self::agent), with further environment variables.
+    fn agent_with(&self, entry: &str, variables: &[(&str, &str)]) -> Agent {
+        let mut wrapper = self.wrapper();
+        wrapper.envs(variables.iter().copied());
         let join = format!("-retry-join={entry}");
         let options =
             ["-dev", "-node=a", "-log-level=trace", "-serf-lan-port=8301", "-retry-max=9", "-retry-interval=1h", &join];
-        Agent::start_by(self.wrapper(), &options)
+        Agent::start_by(wrapper, &options)
+    }
+
+    /// Installs a program named `discover` that runs a shell script. The program first appends its arguments to a file,
+    /// whose path is returned.
+    fn install_discover(&self, script: &str) -> PathBuf {
+        let program = self.programs.path().join("discover");
+        fs::write(&program, format!("#!/bin/sh\nprintf '%s\\n' \"$*\" >>\"$0.arguments\"\n{script}\n")).unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        let arguments = program.with_extension("arguments");
+        fs::write(&arguments, "").unwrap();
+        arguments
+    }
+
+    /// Returns the output of an agent that must refuse to start with an entry.
+    fn refusal(&self, entry: &str) -> String {
+        let mut command = self.wrapper();
+        command.arg(lictor()).args(["agent", "-dev", &format!("-retry-join={entry}")]);
+        let mut refused = Process::run(command);
+        assert_eq!(refused.wait().code(), Some(1));
+        refused.output()
+    }
+
+    /// Answers the requests for the instance's region.
+    fn answer_region(&self, region: &str) {
+        self.answer(&["PUT /latest/api/token"], 200, "hunter2-session");
+        self.answer(&["GET /latest/meta-data/placement/region"], 200, region);
     }
 
     /// Answers the next request, which must contain all `expected` texts.
@@ -140,6 +175,85 @@ fn instance_provides_the_region_and_the_role() {
 }
 
 #[test]
+fn own_region_is_searched_if_the_region_of_the_environment_has_no_servers() {
+    isolated(|cloud| {
+        for (variable, address, outcome) in [
+            ("AWS_REGION", "127.0.0.1", "Join completed"),
+            ("AWS_DEFAULT_REGION", "", "no running instance in us-east-1 or eu-west-1"),
+        ] {
+            let agent = cloud.agent_with(&format!("{ENTRY} {KEY}"), &[(variable, "us-east-1")]);
+            cloud.answer(&["/us-east-1/ec2/"], 200, &page("", ""));
+            cloud.answer_region("eu-west-1");
+            cloud.answer(&["/eu-west-1/ec2/"], 200, &page(address, ""));
+            cloud.expect_outcome(&agent, outcome);
+        }
+    });
+}
+
+#[test]
+fn no_other_search_is_widened() {
+    isolated(|cloud| {
+        let start = |pair: &str| cloud.agent_with(&format!("{ENTRY} {KEY} {pair}"), &[("AWS_REGION", "us-east-1")]);
+        for (pair, region, status, body, outcome) in [
+            ("region=r", "/r/ec2/", 200, page("", ""), "no running instance in r has"),
+            ("", "/us-east-1/ec2/", 200, page("127.0.0.1", ""), "Join completed"),
+            ("", "/us-east-1/ec2/", 403, error("UnauthorizedOperation"), "the region comes from AWS_REGION"),
+        ] {
+            let agent = start(pair);
+            cloud.answer(&[region], status, &body);
+            cloud.expect_outcome(&agent, outcome);
+        }
+
+        let agent = start("");
+        cloud.answer(&["/us-east-1/ec2/"], 200, &page("", ""));
+        cloud.answer_region("us-east-1");
+        cloud.expect_outcome(&agent, "no running instance in us-east-1 has");
+        drop(agent);
+
+        // A machine outside AWS does not wait for retries.
+        let agent = start("");
+        cloud.answer(&["/us-east-1/ec2/"], 200, &page("", ""));
+        cloud.answer(&["PUT /latest/api/token"], 503, "");
+        cloud.expect_outcome(&agent, "this machine's region is unknown");
+    });
+}
+
+/// `.ci/auto-join` tests a list that times out, which takes 30 seconds.
+#[test]
+fn incomplete_list_is_used_unless_it_is_empty() {
+    isolated(|cloud| {
+        for (address, outcome) in [("127.0.0.1", "Join completed"), ("", "failed: EC2 responded with status 400")] {
+            let agent = cloud.agent(&format!("{ENTRY} {KEY} region=r"));
+            cloud.answer(&["MaxResults=1000"], 200, &page(address, "second"));
+            cloud.answer(&["NextToken=second"], 400, &error("InvalidPaginationToken"));
+            cloud.expect_outcome(&agent, outcome);
+            assert_eq!(agent.output().contains("uses an incomplete list"), !address.is_empty());
+        }
+    });
+}
+
+#[test]
+fn oversized_page_is_requested_again_with_fewer_instances() {
+    isolated(|cloud| {
+        let agent = cloud.agent(&format!("{ENTRY} {KEY} region=r"));
+        cloud.answer(&["MaxResults=1000"], 200, &" ".repeat((16 << 20) + 1));
+        cloud.answer(&["MaxResults=256"], 200, &page("127.0.0.1", ""));
+        cloud.expect_outcome(&agent, "Join completed");
+    });
+}
+
+#[test]
+fn ignored_credentials_are_named_at_startup_and_in_the_error() {
+    isolated(|cloud| {
+        let agent = cloud.agent_with(&format!("{ENTRY} region=r"), &[("AWS_WEB_IDENTITY_TOKEN_FILE", "/hunter2")]);
+        cloud.answer(&["GET /container"], 200, &role("KEY"));
+        cloud.answer(&["Credential=KEY/"], 403, &error("UnauthorizedOperation"));
+        cloud.expect_outcome(&agent, "IAM policy. Lictor ignores AWS_WEB_IDENTITY_TOKEN_FILE");
+        cloud.expect_outcome(&agent, "for provider=aws, Lictor ignores AWS_WEB_IDENTITY_TOKEN_FILE");
+    });
+}
+
+#[test]
 fn lasting_failures_end_the_lookup() {
     isolated(|cloud| {
         for (status, body, requests, why) in [
@@ -148,7 +262,7 @@ fn lasting_failures_end_the_lookup() {
             (400, error("Throttling"), 5, "status 400 (Throttling)"),
             (200, page("", "again"), 2, "the same page twice"),
         ] {
-            let agent = cloud.agent(&format!("{ENTRY} region=r access_key_id=KEY secret_access_key={SECRET}"));
+            let agent = cloud.agent(&format!("{ENTRY} region=r {KEY}"));
             for _ in 0..requests {
                 cloud.answer(&["Credential=KEY/"], status, &body);
             }
@@ -176,23 +290,49 @@ fn join_request_cannot_start_a_lookup() {
 fn other_providers_need_discover() {
     isolated(|cloud| {
         let entry = format!("provider=gce tag_value=\"it's $(a) {{{{b}}}}\" key={SECRET}");
-        let mut command = cloud.wrapper();
-        command.arg(lictor()).args(["agent", "-dev", &format!("-retry-join={entry}")]);
-        let mut refused = Process::run(command);
-        assert_eq!(refused.wait().code(), Some(1));
-        let output = refused.output();
+        let output = cloud.refusal(&entry);
         assert!(output.contains("Install go-discover") && !output.contains(SECRET), "{output}");
 
-        let program = cloud.programs.path().join("discover");
         for (script, outcome) in [
             ("echo 127.0.0.1", "Join completed"),
-            ("echo \"$*\" >&2; exit 3", "exited with code 3"),
+            ("echo \"$*\" >&2; exit 3", "exited with code 3: \"-q addrs provider=gce"),
             ("echo \"$*\"", "other than addresses"),
         ] {
-            fs::write(&program, format!("#!/bin/sh\nprintf %s \"$*\" >\"$0.arguments\"\n{script}\n")).unwrap();
-            fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-            cloud.expect_outcome(&cloud.agent(&entry), outcome);
-            assert_eq!(fs::read_to_string(program.with_extension("arguments")).unwrap(), format!("-q addrs {entry}"));
+            let arguments = cloud.install_discover(script);
+            let agent = cloud.agent(&entry);
+            cloud.expect_outcome(&agent, outcome);
+            assert_eq!(fs::read_to_string(arguments).unwrap(), format!("-q addrs {entry}\n"));
+            assert!(!agent.output().contains("cannot join"), "{}", agent.output());
+        }
+    });
+}
+
+#[test]
+fn error_of_discover_is_shown_although_its_quiet_mode_hides_it() {
+    isolated(|cloud| {
+        cloud.install_discover(
+            r#"[ "$1" = -q ] || printf '[DEBUG] %s\ndenied for %s\n' "$*" "$CLOUD_TOKEN" >&2; exit 1"#,
+        );
+        let agent = cloud.agent_with(&format!("provider=gce key={SECRET}"), &[("CLOUD_TOKEN", "hunter2-token")]);
+        cloud.expect_outcome(&agent, "`discover` exited with code 1: \"denied for ***\"");
+    });
+}
+
+#[test]
+fn entries_that_discover_cannot_look_up_cause_a_warning() {
+    isolated(|cloud| {
+        let output = cloud.refusal("provider=k8s");
+        assert!(output.contains("has the provider k8s") && !output.contains("Install"), "{output}");
+
+        for (provider, script, warning) in [
+            ("k8s", "exit 1", "has the provider k8s"),
+            ("hcp", "exit 1", "has the provider hcp"),
+            ("gce", "exit 1 # libdiscover.so.2", "is Debian's hardware tool"),
+        ] {
+            cloud.install_discover(script);
+            let agent = cloud.agent(&format!("provider={provider} key={SECRET}"));
+            cloud.expect_outcome(&agent, warning);
+            cloud.expect_outcome(&agent, "exited with code 1");
         }
     });
 }

@@ -7,6 +7,10 @@ use super::endpoints::Environment;
 use super::metadata::Metadata;
 use super::retry::Failure;
 
+/// The variables for the two halves of an access key, in order of precedence.
+pub(super) const KEY_ID_VARIABLES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY"];
+pub(super) const SECRET_KEY_VARIABLES: [&str; 2] = ["AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY"];
+
 /// An access key. The type lacks `Debug`, so that it cannot be logged.
 pub(super) struct Credentials {
     pub(super) key_id: String,
@@ -46,20 +50,25 @@ impl Credentials {
     }
 }
 
+/// Returns the access key in the entry, or else the one in the environment.
+pub(super) fn static_key(entry: &CloudEntry, environment: &Environment) -> Option<Credentials> {
+    let in_entry =
+        Credentials::new(entry.get("access_key_id"), entry.get("secret_access_key"), entry.get("session_token"));
+    let in_environment = Credentials::new(
+        environment.first(&KEY_ID_VARIABLES),
+        environment.first(&SECRET_KEY_VARIABLES),
+        environment.get("AWS_SESSION_TOKEN"),
+    );
+    in_entry.or(in_environment)
+}
+
 /// Returns the credentials of the first source that has any: the entry, the environment, the container or the instance.
 pub(super) async fn find(
     entry: &CloudEntry,
     environment: &Environment,
     metadata: &mut Metadata<'_>,
 ) -> Result<Credentials, Failure> {
-    let in_entry =
-        Credentials::new(entry.get("access_key_id"), entry.get("secret_access_key"), entry.get("session_token"));
-    let in_environment = Credentials::new(
-        environment.first(&["AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY"]),
-        environment.first(&["AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY"]),
-        environment.get("AWS_SESSION_TOKEN"),
-    );
-    if let Some(credentials) = in_entry.or(in_environment) {
+    if let Some(credentials) = static_key(entry, environment) {
         return Ok(credentials);
     }
 

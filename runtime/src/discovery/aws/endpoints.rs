@@ -22,6 +22,11 @@ impl Environment {
         Self(variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())).collect())
     }
 
+    #[cfg(test)]
+    pub(super) fn new(variables: &[(&str, &str)]) -> Self {
+        Self(variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    }
+
     /// Returns a variable's value. An empty value counts as absent.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
@@ -47,6 +52,11 @@ pub fn check_ec2_location(entry: &CloudEntry) -> Result<(), String> {
     ec2(entry, &Environment::default(), entry.get("region").unwrap_or("us-east-1")).map(drop)
 }
 
+/// Returns the endpoint that replaces the region's own, if one is set.
+pub(super) fn custom_ec2<'a>(entry: &'a CloudEntry, environment: &'a Environment) -> Option<&'a str> {
+    entry.get("endpoint").or_else(|| environment.first(&["AWS_ENDPOINT_URL_EC2", "AWS_ENDPOINT_URL"]))
+}
+
 /// Returns the URL of the EC2 API.
 pub(super) fn ec2(entry: &CloudEntry, environment: &Environment, region: &str) -> Result<Url, String> {
     // The region becomes part of the host that receives the session token.
@@ -55,8 +65,7 @@ pub(super) fn ec2(entry: &CloudEntry, environment: &Environment, region: &str) -
     }
 
     let partition = PARTITIONS.iter().find(|(prefix, _)| region.starts_with(prefix));
-    let text = match entry.get("endpoint").or_else(|| environment.first(&["AWS_ENDPOINT_URL_EC2", "AWS_ENDPOINT_URL"]))
-    {
+    let text = match custom_ec2(entry, environment) {
         Some(url) if url.contains("://") => url.to_owned(),
         Some(host) => format!("https://{host}"),
         None => format!("https://ec2.{region}.{}", partition.map_or("amazonaws.com", |(_, domain)| domain)),
@@ -123,7 +132,7 @@ mod tests {
     use super::*;
 
     fn with(name: &str, value: &str) -> Environment {
-        Environment([(name.to_owned(), value.to_owned())].into())
+        Environment::new(&[(name, value)])
     }
 
     #[test]
