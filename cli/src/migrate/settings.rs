@@ -1,6 +1,6 @@
 //! Finds the settings of a running Consul agent whose loss would change the agent's behavior.
 
-use lictor_agent::daemon::{check_cloud_entry, reason_ignored};
+use lictor_agent::daemon::{check_cloud_entry, discover_obstacle, reason_ignored};
 use lictor_core::config::Limits;
 use lictor_core::discovery::{CloudEntry, is_cloud_entry};
 use lictor_core::registrations::validation::is_set;
@@ -58,9 +58,16 @@ fn examine_cloud_entry(key: &str, text: &str, report: &mut Report) {
         report.note("setting", key, "Consul hides part of a provider= entry: check the entry with `lictor validate`");
         return;
     };
-    if let Err(why) = check_cloud_entry(text) {
+    if let Some(why) = check_cloud_entry(text).err().or_else(|| discover_obstacle(&entry)) {
         report.problem("setting", key, why);
-    } else if entry.is_ec2() && entry.get("access_key_id").is_none() {
+        return;
+    }
+    if entry.is_ec2() && entry.get("region").is_none() {
+        let why = "if the agent has AWS_REGION or AWS_DEFAULT_REGION, Lictor searches that region before the instance's \
+                   own. Add region= to the entry to search only one";
+        report.note("setting", key, why);
+    }
+    if entry.is_ec2() && entry.get("access_key_id").is_none() {
         let why = "Lictor takes AWS credentials from the environment, or from the role of the container or instance. \
                    It reads neither ~/.aws nor a web identity token";
         report.note("setting", key, why);

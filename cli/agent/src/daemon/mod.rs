@@ -51,7 +51,7 @@ pub use crate::{
     configtest::{
         Interpretation, Placement, certificate_faults, check_options, engine_config, interpretation, placement,
     },
-    plan::auto_join::check_cloud_entry,
+    plan::auto_join::{check_cloud_entry, discover_obstacle},
     settings::{Ambiguity, reason_ignored},
 };
 

@@ -90,7 +90,8 @@ fn is_hardware_tool(program: &Path) -> bool {
 /// Returns why the installed `discover` cannot look up an entry that [`check_cloud_entry`] accepts.
 ///
 /// The reason is no error, because the entry has started earlier releases, and other entries may work.
-fn discover_obstacle(entry: &CloudEntry) -> Option<String> {
+#[must_use]
+pub fn discover_obstacle(entry: &CloudEntry) -> Option<String> {
     let program = find_discover().filter(|_| !entry.is_ec2())?;
     let hardware_tool = || {
         let path = program.display();
