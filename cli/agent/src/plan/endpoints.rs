@@ -6,7 +6,7 @@ use lictor_api::{Route, routes};
 use super::addresses::{Address, PeerAddresses, api_addresses};
 use super::node::Node;
 use super::tls::{self, Tls};
-use super::{dns, wan};
+use super::{dns, ui, wan};
 use crate::settings::{AddressTemplate, PartialConfig};
 
 /// The validated settings of all listeners.
@@ -37,7 +37,8 @@ impl Endpoints {
             config.allow_write_http_from.as_deref().unwrap_or_default(),
         )?;
         let warning = |entry: &String| Restrictions::warning(entry, routes::all().map(Route::path));
-        warnings.extend(config.block_endpoints.iter().flatten().filter_map(warning));
+        let entries = config.block_endpoints.iter().flatten().filter(|entry| !ui::is_blocked_by(config, entry));
+        warnings.extend(entries.filter_map(warning));
         Ok(Self { peers, client_addr, http, https, restrictions, tls, domain, dns, wan })
     }
 }

@@ -18,6 +18,13 @@ pub(super) fn content_path(config: &PartialConfig, warnings: &mut Vec<String>) -
     }
 }
 
+/// Returns whether an entry of `block_endpoints` blocks pages below the UI's additional path.
+pub(super) fn is_blocked_by(config: &PartialConfig, entry: &str) -> bool {
+    let Some(path) = content_path(config, &mut Vec::new()) else { return false };
+    let (path, entry) = (path.to_ascii_lowercase(), entry.to_ascii_lowercase());
+    !entry.contains(['?', '#']) && (path.starts_with(&entry) || entry.starts_with(&path))
+}
+
 fn parse(text: &str, datacenter: &str) -> Result<UiPath, String> {
     let path = UiPath::parse(text)?;
     let own_pages = format!("{}{datacenter}/", UiPath::default());
@@ -30,6 +37,13 @@ fn parse(text: &str, datacenter: &str) -> Result<UiPath, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn blocked_endpoints_may_name_the_path() {
+        let config = PartialConfig { ui_content_path: Some("a/b".to_owned()), ..Default::default() };
+        let entries = ["/a", "/a/b/dc1/kv", "/a/c", "/a/b/dc1?q"];
+        assert_eq!(entries.map(|entry| is_blocked_by(&config, entry)), [true, true, false, false]);
+    }
 
     #[test]
     fn unusable_path_only_warns() {
