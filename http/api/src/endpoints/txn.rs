@@ -25,6 +25,10 @@ use crate::types::{EntryJson, NodeJson, TxnErrorJson, TxnOutcomeJson, TxnResultJ
 /// store a permanent key.
 const NO_TTL: &str = "a transaction cannot set the TTL of a key: write the key with PUT /v1/kv/<key>?ttl=<duration>";
 
+/// The error for a body that is not a JSON array.
+const NOT_A_LIST: &str =
+    r#"a transaction must be a list: enclose its operations in brackets, as in [{"KV": {"Verb": "get", "Key": "a"}}]"#;
+
 /// Parses a transaction.
 pub(crate) fn apply(form: Form<'_>) -> Parsing {
     form.check_method()?;
@@ -52,7 +56,7 @@ fn too_many_ops(body: &[u8]) -> Option<Refusal> {
 /// Decodes a transaction's operations from the request body. As in Consul, all KV values are validated before any other
 /// field.
 fn ops(body: &Value) -> Result<Vec<Op>, String> {
-    let Value::Array(raw) = body else { return Err(format!("unexpected raw type: {}", as_flag(body))) };
+    let Value::Array(raw) = body else { return Err(NOT_A_LIST.to_owned()) };
     let values = raw.iter().map(value_of).collect::<Result<Vec<Bytes>, String>>()?;
     let decoded = fields::objects(body, op)?;
     let mut ops = Vec::with_capacity(raw.len());
@@ -196,21 +200,6 @@ fn fault(text: &[u8]) -> usize {
     text.len() - before
 }
 
-/// Formats a value as Go's `%t` verb does, to match Consul's error message.
-fn as_flag(value: &Value) -> String {
-    match value {
-        Value::Null => "%!t(<nil>)".to_owned(),
-        Value::Bool(flag) => flag.to_string(),
-        Value::String(text) => format!("%!t(string={text})"),
-        Value::Number(number) => format!("%!t(float64={number})"),
-        Value::Array(values) => format!("[{}]", values.iter().map(as_flag).collect::<Vec<_>>().join(" ")),
-        Value::Object(map) => {
-            let pairs = map.iter().map(|(key, value)| format!("%!t(string={key}):{}", as_flag(value)));
-            format!("map[{}]", pairs.collect::<Vec<_>>().join(" "))
-        }
-    }
-}
-
 /// Returns the response to a transaction, with status 409 if it failed.
 pub(crate) fn outcome(outcome: &Outcome, datacenter: &str, target: Target<'_>) -> HttpResponse {
     let failed = !outcome.faults.is_empty();
@@ -288,12 +277,17 @@ mod tests {
     }
 
     #[test]
+    fn transaction_without_brackets_is_told_to_add_them() {
+        for body in [json!({"KV": {"Verb": "get", "Key": "a"}}), json!({}), json!("x"), json!(null)] {
+            assert_eq!(ops(&body).unwrap_err(), NOT_A_LIST, "{body}");
+        }
+        let (_, example) = NOT_A_LIST.split_once("as in ").unwrap();
+        assert_eq!(ops(&serde_json::from_str(example).unwrap()).unwrap().len(), 1);
+    }
+
+    #[test]
     fn invalid_transactions_are_reported_in_consuls_wording() {
         let cases = [
-            (json!({}), "unexpected raw type: map[]"),
-            (json!({"a": [1, null]}), "unexpected raw type: map[%!t(string=a):[%!t(float64=1) %!t(<nil>)]]"),
-            (json!("x"), "unexpected raw type: %!t(string=x)"),
-            (json!(null), "unexpected raw type: %!t(<nil>)"),
             (json!([5]), "unexpected raw op type: float64"),
             (json!([null]), "unexpected raw op type: <nil>"),
             (json!([{"KV": []}]), "unexpected raw KV type: []interface {}"),

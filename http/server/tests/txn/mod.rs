@@ -70,7 +70,10 @@ async fn invalid_transaction_makes_no_call() {
     for (body, why) in [
         ("", "EOF"),
         ("x", "invalid character 'x' looking for beginning of value"),
-        ("{}", "unexpected raw type: map[]"),
+        (
+            "{}",
+            r#"a transaction must be a list: enclose its operations in brackets, as in [{"KV": {"Verb": "get", "Key": "a"}}]"#,
+        ),
         (r#"[{"KV": {"Value": "not base64!"}}]"#, "failed to decode value: illegal base64 data at input byte 3"),
         (r#"[{"KV": {"Value": 5}}]"#, "unexpected value type: float64"),
     ] {
