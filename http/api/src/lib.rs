@@ -21,7 +21,7 @@
 //! |---|---|
 //! | [`audit`] | the records of the audit log |
 //! | `translate` | **start here**: the steps from a request to a [`Question`] |
-//! | [`routes`], `reference` | the table of all routes, and the reference page generated from it |
+//! | [`routes`], `reference` | the table of all routes, and the reference page and OpenAPI description generated from it |
 //! | `change_stream`, `token_expansion` | the sequences of calls that serve `/v1/changes` and `?expanded` |
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
 //! | `endpoints` | the parsers and JSON encoders for each group of endpoints |

@@ -32,7 +32,7 @@ pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason")
 /// A response header with a warning for the user about a write that has succeeded.
 const WARNING: HeaderName = HeaderName::from_static("x-lictor-warning");
 
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");

@@ -1,12 +1,13 @@
-//! The route table. It drives request dispatch, and `docs/reference/http.md` is generated from it.
+//! The route table. It drives request dispatch, and `http.md` and `openapi.json` in `docs/reference` are
+//! generated from it. `http/api/openapi/operations.toml` adds each route's body and responses.
 
 use http::Method;
 
 use crate::endpoints::acl::{login, records};
 use crate::endpoints::agent::{self, check, service};
 use crate::endpoints::{
-    acl, catalog, changes, coordinate, event, exec, health, history, keyring, kv, mesh, operator, query, server_tasks,
-    session, status, txn,
+    acl, catalog, changes, coordinate, event, exec, health, history, keyring, kv, mesh, openapi, operator, query,
+    server_tasks, session, status, txn,
 };
 use crate::form::{Form, Parsing, Route, Table};
 
@@ -161,6 +162,8 @@ pub(crate) static SUBJECTS: Table = &[
              `?enable=false` removes that check."),
         row("GET", "agent/monitor", server_tasks::monitor, "loglevel logjson", "`agent:read`†", "guide/monitoring.md",
             "Streams the agent's log as text until the client closes the connection."),
+        row("GET", openapi::PATH, openapi::refuse, "", "", "guide/clients.md#generate-a-client",
+            "Returns the OpenAPI description of this API."),
     ]),
     ("Change streams", &[
         row("GET, POST", "changes", changes::open, "dc stale consistent key prefix service cursor index heartbeat format", "`key:read`, `service:read` and `node:read`†", "guide/changes.md",

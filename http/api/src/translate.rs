@@ -16,7 +16,7 @@ use lictor_core::registrations::{CommandPolicy, LocalUser};
 
 use crate::cross_origin::{self, Listener, Sender};
 use crate::endpoints::agent::ready;
-use crate::endpoints::mesh;
+use crate::endpoints::{mesh, openapi};
 use crate::form::{ApiCall, Form, Parsed, Route, ServerTask, Unparsed};
 use crate::options::Options;
 use crate::params::Params;
@@ -138,7 +138,7 @@ impl Routed<'_> {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 pub enum Translation {
-    /// The request is invalid, redirected or a readiness probe, so it is answered without calling the agent.
+    /// The request is invalid, redirected or answered by [`Api::probe`], so the agent is not called.
     Respond(HttpResponse),
     /// The request requires a call to the agent.
     Ask(Question),
@@ -301,15 +301,17 @@ impl Api {
         Err(Box::new(response))
     }
 
-    /// Answers `GET /v1/agent/ready`. Returns `None` for any other request, or if [`Options::process`] does not report
-    /// readiness.
+    /// Answers the requests that need no call: `GET /v1/openapi.json`, and `GET /v1/agent/ready` if
+    /// [`Options::process`] reports readiness. Returns `None` for any other request.
     #[must_use]
     #[inline]
     pub fn probe(&self, routed: &Routed<'_>) -> Option<HttpResponse> {
-        if routed.route.path != ready::PATH || !routed.route.has(&routed.head.method) {
-            return None;
+        let has_method = || routed.route.has(&routed.head.method);
+        match routed.route.path {
+            ready::PATH if has_method() => self.options.process.as_ref()?.readiness().map(ready::respond),
+            openapi::PATH if has_method() => Some(openapi::respond()),
+            _ => None,
         }
-        self.options.process.as_ref()?.readiness().map(ready::respond)
     }
 
     /// Parses a request. Call this without a `body` first, so that an invalid request is rejected before its body is

@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod keyring;
 pub(crate) mod kv;
 pub(crate) mod mesh;
+pub(crate) mod openapi;
 pub(crate) mod operator;
 pub(crate) mod query;
 pub(crate) mod server_tasks;

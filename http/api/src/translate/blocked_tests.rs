@@ -81,7 +81,8 @@ fn check(route: &Route, method: &str, params: &[&str], is_consul_route: bool) ->
 
 #[test]
 fn no_route_or_parameter_beyond_consul_reaches_a_blocked_object() {
-    for route in routes::all() {
+    // The OpenAPI description contains no stored objects.
+    for route in routes::all().filter(|route| route.path != openapi::PATH) {
         let lists_sizes = route.path == "operator/storage";
         let is_consul_route =
             !lists_sizes && CONSUL_ROUTES.split(' ').any(|first| route.path.split('/').next() == Some(first));
@@ -102,6 +103,18 @@ fn no_route_or_parameter_beyond_consul_reaches_a_blocked_object() {
             assert!(is_covered, "no valid request was generated for {method} {}: extend `target`", route.path);
         }
     }
+}
+
+#[test]
+fn openapi_description_is_served_unless_it_is_blocked() {
+    let status = |blocked, method| match translate(blocked, method, "/v1/openapi.json") {
+        Translation::Respond(response) => response.status().as_u16(),
+        other => panic!("the description needs no call: {other:?}"),
+    };
+    assert_eq!(status("/v1/agent/", "GET"), 200);
+    assert_eq!(status("/v1/agent/", "PUT"), 405);
+    assert_eq!(status("/v1/openapi.json", "GET"), 403);
+    assert_eq!(status("/v1/", "GET"), 403);
 }
 
 #[test]
