@@ -1,13 +1,24 @@
-//! Runs the examples of `docs/guide/clients.md`, and checks its table of errors.
+//! Runs the examples of `docs/guide/clients.md`, and checks its table of errors. `.ci/openapi` runs the
+//! example with a generated client.
+
+use std::process::Command;
 
 use lictor_api::response::{HttpResponse, failed, is_transient};
 use lictor_core::api::Error;
 use lictor_core::error::{Busy, CommitFailure};
-use lictor_tests::{Agent, require_program};
+use lictor_tests::{Agent, require, require_program};
 
 use super::page::{Runner, examples};
 
 const PAGE: &str = include_str!("../../../docs/guide/clients.md");
+
+/// The heading that follows the examples with `curl`.
+const LIBRARY: &str = "\n## Use a Consul library\n";
+
+/// Returns the part of the page whose examples need only a shell.
+fn requests() -> &'static str {
+    PAGE.split_once(LIBRARY).unwrap().0
+}
 
 /// Removes white space, and the values of `CreateIndex` and `ModifyIndex`.
 fn normalize(text: &str) -> String {
@@ -30,7 +41,7 @@ fn requests_return_the_documented_responses() {
     agent.wait_for_catalog("");
     let directory = tempfile::tempdir().unwrap();
     let mut runner = Runner::start(directory.path(), normalize);
-    for example in examples(&PAGE.replace("localhost:8500", &agent.address().to_string())) {
+    for example in examples(&requests().replace("localhost:8500", &agent.address().to_string())) {
         // A registration waits only briefly for its catalog write.
         if example.commands.contains("/health/") {
             runner.poll(&example);
@@ -56,6 +67,30 @@ fn requests_return_the_documented_responses() {
 }
 
 #[test]
+fn py_consul_example_prints_the_documented_output() {
+    let loaded = Command::new("python3").args(["-c", "import consul"]).output().ok().filter(|it| it.status.success());
+    let Some(_) = require("py-consul", loaded.ok_or("python3 or the library is not installed")) else { return };
+    let agent = Agent::dev();
+    agent.wait_for_leader();
+    let (_, section) = PAGE.split_once(LIBRARY).unwrap();
+    let mut blocks = section.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
+    let (program, output) = (blocks.next().unwrap(), blocks.next().unwrap());
+    let program = program.replace("8500", &agent.address().port().to_string());
+    let directory = tempfile::tempdir().unwrap();
+    let printed = Runner::start(directory.path(), normalize).output(&format!("python3 <<'END'\n{program}\nEND"));
+    assert_eq!(printed, output);
+}
+
+#[test]
+fn openapi_description_is_served_without_a_token() {
+    let agent = Agent::start(&["-dev", r#"-hcl=acl { enabled = true default_policy = "deny" }"#]);
+    let answer = agent.get("/v1/openapi.json");
+    assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/json")));
+    assert!(answer.json()["paths"]["/v1/kv/{key}"]["put"].is_object());
+    assert_eq!(agent.ask("PUT", "/v1/openapi.json", b"").status, 405);
+}
+
+#[test]
 fn watch_loop_resets_its_index_and_keeps_its_result_after_errors() {
     let directory = tempfile::tempdir().unwrap();
     let mut runner = Runner::start(directory.path(), normalize);
@@ -65,7 +100,7 @@ fn watch_loop_resets_its_index_and_keeps_its_result_after_errors() {
         sleep() { [ $1 = 1 ] || { reply=${responses[turn++]}; [ "$reply" ]; }; }
         curl() { grep -o 'index=[0-9]*' <<<"$*" >&2; printf 'HTTP/1.1 %s\r\nX-Consul-Index: %s\r\n\r\n%s' $reply; }"#,
     );
-    let watch = examples(PAGE).into_iter().find(|example| example.commands.starts_with("watch_key")).unwrap();
+    let watch = examples(requests()).into_iter().find(|example| example.commands.starts_with("watch_key")).unwrap();
     assert_eq!(
         runner.output(&format!("{}\nwait", watch.commands)).replace('\n', ", "),
         "index=0, color is a, index=9, index=9, color is b, index=0, index=4, index=0, index=4, color is missing, \
