@@ -51,6 +51,7 @@ NAMES = {
     "catalog/node": "db1",
     "coordinate/node/": "db1",
     "agent/service/": "web-1",
+    "agent/service-update/": "web-1",
     "agent/health/service/id/": "web-1",
     "agent/check/": "backup",
     "agent/token/": "dns",

@@ -152,6 +152,7 @@ RECIPES = {
     "rtt": Recipe(("ext1 ext2",)),
     "services deregister": Recipe(("-id=spare", "service.json"), scratch.LOCAL),
     "services register": Recipe(("-name=spare", "service.json"), scratch.LOCAL),
+    "services update": Recipe(("-id=spare -add-tag=new",), scratch.LOCAL),
     "snapshot bootstrap": Recipe(("-data-dir=fresh @folder@/saved.snap",), scratch.FILES, Detail.STATUS),
     "snapshot inspect": Recipe(("saved.snap", "jwt"), detail=Detail.FIELDS),
     "snapshot restore": Recipe(("saved.snap",), scratch.SNAPSHOT, phase=Phase.RESTORES),

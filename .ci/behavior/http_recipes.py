@@ -178,6 +178,7 @@ RECIPES = {
     "PUT agent/service/register": Recipe(
         scratch.LOCAL, body={**SERVICE, "ID": "spare", "Name": "spare", "Check": {**CHECK, "TTL": "1h"}}
     ),
+    "PUT agent/service-update/<ID>": Recipe(scratch.LOCAL, ("spare",), {"AddTags": ["new"]}),
     "PUT agent/service/deregister/<ID>": SPARE_LOCAL,
     "PUT agent/service/maintenance/<ID>": Recipe(scratch.LOCAL, ("spare?enable=true",)),
     "GET agent/service/<ID>": LOCAL_SERVICES,
