@@ -35,6 +35,7 @@ const CONSUL: &str = "
     GET catalog/gateway-services/ reads
     PUT catalog/ dc
     PUT agent/service/register replace-existing-checks
+    PUT agent/service-update/
     PUT agent/service/deregister/
     PUT agent/service/maintenance/ enable reason
     GET agent/service/ hash wait
