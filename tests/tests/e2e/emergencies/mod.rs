@@ -164,7 +164,7 @@ fn lock_that_the_fifth_release_orphaned_is_found_and_ended() {
     if !["curl", "jq"].into_iter().all(require_program) {
         return;
     }
-    let [end_lock] = blocks("upgrading.md", "## Orphaned locks");
+    let [end_lock] = blocks("locks.md", "## Orphaned locks");
     let new = binary::lictor();
     let mut site = Site::start(&old, 1);
     // The fault of 0.5.0 is a race.
