@@ -1,10 +1,10 @@
 //! A table of the cases in which Consul 0.7.2 and 1.10 behave differently. The tests run each case against an agent,
-//! and check that `docs/guide/consul.md` contains the same table.
+//! and check that `docs/reference/consul-differences.md` contains the same table.
 
 use lictor_tests::Agent;
 use serde_json::json;
 
-const PAGE: &str = include_str!("../../../docs/guide/consul.md");
+const PAGE: &str = include_str!("../../../docs/reference/consul-differences.md");
 
 /// The source that Lictor follows when Consul releases conflict. Earlier variants take precedence over later ones.
 #[derive(Clone, Copy)]
@@ -151,5 +151,5 @@ fn page_has_the_table() {
         format!("| {subject} | {lictor} | {other} | {source} |\n")
     };
     let table: String = TABLE.iter().map(line).collect();
-    assert!(PAGE.contains(&format!("|---|\n{table}\n")), "docs/guide/consul.md lacks this table:\n{table}");
+    assert!(PAGE.contains(&format!("|---|\n{table}\n")), "docs/reference/consul-differences.md lacks this table:\n{table}");
 }
