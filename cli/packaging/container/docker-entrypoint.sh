@@ -1,6 +1,6 @@
 #!/bin/sh
 # The entrypoint of Lictor's image. It accepts the commands and environment variables of Consul's image, which
-# docs/guide/installing.md lists.
+# docs/reference/containers.md lists.
 set -eu
 
 data_dir=${CONSUL_DATA_DIR:-/consul/data}

@@ -1,5 +1,6 @@
 //! Finds the settings that Lictor implements, but whose default, precedence or meaning differs from Consul's.
-//! `docs/guide/consul.md` lists them. In this file, `theirs` is the `DebugConfig` of Consul's `/v1/agent/self`.
+//! `docs/reference/consul-differences.md` lists them. In this file, `theirs` is the `DebugConfig` of Consul's
+//! `/v1/agent/self`.
 
 use lictor_agent::daemon::Interpretation;
 use lictor_core::config::Acl;

@@ -151,5 +151,5 @@ fn page_has_the_table() {
         format!("| {subject} | {lictor} | {other} | {source} |\n")
     };
     let table: String = TABLE.iter().map(line).collect();
-    assert!(PAGE.contains(&format!("|---|\n{table}\n")), "docs/reference/consul-differences.md lacks this table:\n{table}");
+    assert!(PAGE.contains(&format!("|---|\n{table}\n")), "consul-differences.md lacks this table:\n{table}");
 }

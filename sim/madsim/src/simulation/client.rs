@@ -1,6 +1,6 @@
 //! A well-behaved client, and the rule `http/served`: in a calm period, each of its requests succeeds.
 //!
-//! The rule has only the exceptions that docs/reference/limits.md gives.
+//! The rule has only the exceptions that docs/reference/limits.md and docs/internals/budgets.md give.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
 //! Checks a [`Schedule`] against a reference model after every step. The model implements the behaviour described in
-//! `docs/guide/recovery.md`.
+//! `docs/guide/recovery.md` and `docs/reference/snapshots.md`.
 
 use std::collections::BTreeSet;
 
