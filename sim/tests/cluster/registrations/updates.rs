@@ -31,6 +31,13 @@ fn tags(cluster: &Cluster, id: &str) -> Vec<String> {
     in_catalog(cluster, id).tags.unwrap_or_default()
 }
 
+/// Replaces the tags of the service `web` in the catalog.
+fn retag(cluster: &mut Cluster, tag: &str) {
+    let retagged = Service { tags: Some(vec![tag.into()]), ..in_catalog(cluster, "web") };
+    let op = CatalogOp { verb: CatalogVerb::Set, record: Record::Service(retagged.into()) };
+    cluster.ask_as(1, ROOT, txn::Request { ops: vec![op.into()], read: ReadOptions::default() }).unwrap();
+}
+
 #[test]
 fn update_needs_write_access_and_reveals_no_hidden_service() {
     let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
@@ -60,6 +67,18 @@ fn service_keeps_its_token_when_that_of_an_update_is_deleted() {
     assert_eq!(add_tag(&mut cluster, "reader", "web", "b"), DONE);
     cluster.run(SECOND * 5);
     assert_eq!(tags(&cluster, "web"), ["a", "b"]);
+}
+
+#[test]
+fn update_is_published_after_the_services_token_was_deleted() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    assert_eq!(cluster.ask_as(ME, "operator", register(checked("web", "web"))), DONE);
+    cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "operator".into() }).unwrap();
+    for (tag, expected) in [("a", &["a"][..]), ("b", &["a", "b"])] {
+        assert_eq!(add_tag(&mut cluster, "web", "web", tag), DONE);
+        cluster.run(SECOND * 5);
+        assert_eq!(tags(&cluster, "web"), expected);
+    }
 }
 
 #[test]
@@ -127,11 +146,6 @@ fn tag_override_loses_neither_the_catalogs_tags_nor_unpublished_ones() {
     let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
     let web = ServiceDefinition { enable_tag_override: true, ..service("", "web") };
     assert_eq!(cluster.ask_as(ME, "web", register(web)), DONE);
-    let retag = |cluster: &mut Cluster, tag: &str| {
-        let retagged = Service { tags: Some(vec![tag.into()]), ..in_catalog(cluster, "web") };
-        let op = CatalogOp { verb: CatalogVerb::Set, record: Record::Service(retagged.into()) };
-        cluster.ask_as(1, ROOT, txn::Request { ops: vec![op.into()], read: ReadOptions::default() }).unwrap();
-    };
 
     retag(&mut cluster, "outside");
     assert_eq!(update(&mut cluster, "web", "web", |update| update.passing_weight = Some(5)), DONE);
@@ -151,4 +165,33 @@ fn tag_override_loses_neither_the_catalogs_tags_nor_unpublished_ones() {
     retag(&mut cluster, "again");
     cluster.run(SECOND * 150);
     assert_eq!(cluster.agent(ME).local().service("web").unwrap().tags, Some(vec!["again".to_owned()]));
+}
+
+#[test]
+fn single_tags_change_the_catalogs_current_tags_and_survive_a_reload() {
+    let tagged = ServiceDefinition { tags: Some(vec!["file".into()]), ..service("web", "web") };
+    let web = ServiceDefinition { token: "web".into(), enable_tag_override: true, ..tagged };
+    let definitions = Definitions { services: vec![web], checks: Vec::new() };
+    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.definitions = definitions.clone());
+    cluster.run(SECOND * 5);
+
+    let steps: [(fn(&mut ServiceUpdate), &[&str]); 5] = [
+        (|update| update.add_tags = vec!["z".into(), "a".into()], &["outside0", "z", "a"]),
+        (|update| update.add_tags = vec!["a".into()], &["outside1", "a"]),
+        (|update| update.remove_tags = vec!["outside2".into()], &[]),
+        (|update| update.tags = Some(vec!["all".into()]), &["all"]),
+        (|update| update.passing_weight = Some(5), &["outside4"]),
+    ];
+    for (number, (change, expected)) in steps.into_iter().enumerate() {
+        retag(&mut cluster, &format!("outside{number}"));
+        assert_eq!(update(&mut cluster, "web", "web", change), DONE);
+        cluster.run(SECOND);
+        assert_eq!(tags(&cluster, "web"), expected);
+    }
+
+    retag(&mut cluster, "last");
+    assert_eq!(cluster.ask(ME, Request::Redefine(Box::new(definitions))), DONE);
+    cluster.run(SECOND);
+    assert_eq!(tags(&cluster, "web"), ["last"]);
+    assert_eq!(in_catalog(&cluster, "web").details, None);
 }

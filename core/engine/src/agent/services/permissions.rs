@@ -9,10 +9,9 @@
 //! registration can reveal that an object exists, because it cannot succeed if the ID is taken.
 
 use super::Services;
-use crate::agent::calls::OpenCall;
 use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
 use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
-use crate::api::{Error, Request};
+use crate::api::{Error, Request, ServiceUpdate};
 use crate::config::{ApiScripts, Config};
 use crate::rules::acl::{Access, Authority};
 use crate::services::registrations::{
@@ -49,10 +48,16 @@ impl Services {
     ///
     /// # Errors
     /// Fails with an error that names the missing rule.
-    pub(crate) fn check_access(&self, config: &Config, open: &OpenCall, authority: &Authority) -> Result<(), Error> {
+    pub(crate) fn check_access(
+        &self,
+        config: &Config,
+        request: &Request,
+        update: Option<&ServiceUpdate>,
+        authority: &Authority,
+    ) -> Result<(), Error> {
         let permissions = self.permissions(config, authority);
-        match &open.call.request {
-            Request::Agent(agent::Request::RegisterService(service)) if open.service_update.is_some() => {
+        match request {
+            Request::Agent(agent::Request::RegisterService(service)) if update.is_some() => {
                 permissions.update_service(&service.id).map(drop)
             }
             Request::Agent(request) => permissions.check(request).map(drop),

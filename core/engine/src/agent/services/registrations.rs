@@ -14,7 +14,7 @@ use crate::id::Ticket;
 use crate::io::{Notice, Output};
 use crate::rules::acl::{Access, Authority};
 use crate::services::registrations::{
-    Change, Counts, InternalOutput, NODE_MAINTENANCE, RegistrationsOutput, is_same_id, mark_scripts,
+    CallerToken, Change, Counts, InternalOutput, NODE_MAINTENANCE, RegistrationsOutput, is_same_id, mark_scripts,
 };
 use crate::time::Instant;
 
@@ -81,7 +81,8 @@ impl Services {
         update: &ServiceUpdate,
     ) -> Served {
         // If only the servers enforce rules for services, they must see the caller's token, as for a registration.
-        let new_token = (cx.config.acl.is_on() && !cx.config.acl.enforced.version_8).then_some(token);
+        let is_unchecked = cx.config.acl.is_on() && !cx.config.acl.enforced.version_8;
+        let token = if is_unchecked { CallerToken::Replaces(token) } else { CallerToken::Spare(token) };
         let change = match self.permissions(&cx.config, authority).update_service(id) {
             Err(error) => Err(error),
             Ok(Target::Unknown) => Err(Error::ServiceNotRegistered(id.to_owned())),
@@ -89,7 +90,7 @@ impl Services {
                 Err(Error::BadDefinition(format!("the built-in service {SERVER_SERVICE:?} cannot be updated")))
             }
             Ok(_) if self.registrations.is_backlog_full() => Err(Error::DiskFull),
-            Ok(_) => self.registrations.apply_update(cx.now, id, update, new_token),
+            Ok(_) => self.registrations.apply_update(cx.now, id, update, token),
         };
         self.store_change(cx, ticket, change)
     }

@@ -66,7 +66,12 @@ impl Agent {
                 return Ok(authority);
             }
             let authority = authorize::check(&self.cx.config, &self.store, &call.request, authority)?;
-            self.services.check_access(&self.cx.config, open, &authority)?;
+            self.services.check_access(
+                &self.cx.config,
+                &open.call.request,
+                open.service_update.as_deref(),
+                &authority,
+            )?;
             Ok(authority)
         }))
     }

@@ -76,6 +76,7 @@ impl Registrations {
                 }
             }
             Err(error) if self.sync.try_fallback(&write, &error, self.tokens.default.is_some()) => {}
+            Err(error) if self.try_spare_token(&write, &error) => {}
             // The write may combine a new check with the results of existing ones, which the quota accepts.
             Err(error) if error.is_over_quota() && matches!(write.items[..], [(Item::Check(_), _), _, ..]) => {
                 self.sync.splits_checks = true;
@@ -386,13 +387,18 @@ impl Registrations {
     /// Compares a service with its row, if the service is registered.
     pub(super) fn compare_service(&mut self, id: &str, in_catalog: Option<&Service>) {
         let Some(registered) = self.registry.service_mut(id) else { return };
-        registered.has_updated_tags &= self.sync.is_dirty(&Item::Service(id.to_owned()));
+        if let Some(updated) = &mut registered.updated {
+            updated.tag_edits.take_if(|_| !self.sync.is_dirty(&Item::Service(id.to_owned())));
+        }
         if let Some(in_catalog) = in_catalog
             && registered.entry.enable_tag_override
-            && !registered.has_updated_tags
             && !same_tags(&registered.entry, in_catalog)
         {
-            registered.entry.tags.clone_from(&in_catalog.tags);
+            let own = registered.entry.tags.as_deref().unwrap_or_default();
+            registered.entry.tags = match registered.updated.as_ref().and_then(|updated| updated.tag_edits.as_ref()) {
+                Some(edits) => Some(edits.merge(own, in_catalog.tags.as_deref().unwrap_or_default())),
+                None => in_catalog.tags.clone(),
+            };
         }
         let same = in_catalog.is_some_and(|in_catalog| is_same_service(&registered.entry, in_catalog));
         note_comparison(&mut self.sync, Item::Service(id.to_owned()), same);

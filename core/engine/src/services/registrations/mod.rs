@@ -75,6 +75,7 @@ mod startup;
 mod state;
 mod state_files;
 mod sync;
+mod tag_edits;
 mod tokens;
 mod unreadable;
 mod update;
@@ -122,6 +123,7 @@ use state_files::StateFiles;
 use sync::Sync;
 pub(crate) use sync::{is_same_id, is_transient};
 use tokens::Tokens;
+pub(crate) use update::CallerToken;
 use writer::Writer;
 
 /// An action that `Registrations` asks the agent to perform.

@@ -177,7 +177,7 @@ impl Registrations {
         let size = ServiceSize::new(&valid.service);
         let entry = definition::catalog_entry(&self.node.name, valid.service);
         let (id, name) = (entry.id.clone(), entry.name.clone());
-        self.registry.put_service(Service { entry, token, origin, configured, size, has_updated_tags: false });
+        self.registry.put_service(Service { entry, token, origin, configured, size, updated: None });
         self.sync.touch(Item::Service(id.clone()));
         for check in valid.checks {
             self.put_check(now, check, origin, InitialStatus::KeepAny);

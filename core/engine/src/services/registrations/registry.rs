@@ -8,6 +8,7 @@ use super::evidence::Evidence;
 use super::repeats::Thresholds;
 use super::size::{ServiceSize, Size};
 use super::sync::folded;
+use super::tag_edits::TagEdits;
 use crate::api::agent::{CheckDefinition, ServiceDefinition};
 use crate::api::catalog;
 use crate::time::{Duration, Instant};
@@ -32,8 +33,16 @@ pub(super) struct Service {
     /// The definition without its checks, if it comes from a configuration file.
     pub(super) configured: Option<Box<ServiceDefinition>>,
     pub(super) size: ServiceSize,
-    /// Whether an update has set the tags. Until it is published, they take precedence even with `enable_tag_override`.
-    pub(super) has_updated_tags: bool,
+    pub(super) updated: Option<Box<Updated>>,
+}
+
+/// What the agent remembers of a service's updates. A registration clears it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Updated {
+    /// The unpublished changes to the tags, if the service has `enable_tag_override`.
+    pub(super) tag_edits: Option<TagEdits>,
+    /// The token of the last update, for use if the servers refuse the service's token.
+    pub(super) spare_token: Option<String>,
 }
 
 /// A registered check.

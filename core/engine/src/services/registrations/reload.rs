@@ -46,7 +46,9 @@ impl Registrations {
                 change.set_service(&service.id, delete(SERVICES, &service.id));
             }
             // Registering the service again would reset the tags that `enable_tag_override` protects.
-            if old.and_then(|old| old.configured.as_deref()) != Some(&service) {
+            if old.and_then(|old| old.configured.as_deref()) == Some(&service) {
+                self.undo_updates(now, service);
+            } else {
                 self.put_service(now, ValidService { service, checks: Vec::new() }, Origin::File);
             }
             for check in checks {

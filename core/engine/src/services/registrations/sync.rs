@@ -739,7 +739,7 @@ pub(crate) fn is_transient(error: &Error) -> bool {
 }
 
 /// Returns whether the servers rejected a request because of its token.
-fn is_denial(error: &Error) -> bool {
+pub(super) fn is_denial(error: &Error) -> bool {
     matches!(error, Error::Lacks { .. } | Error::PermissionDenied | Error::UnknownToken | Error::RootToken)
 }
 

@@ -3,17 +3,26 @@
 use super::Registrations;
 use super::capacity::OmittedChecks;
 use super::change::Change;
-use super::definition::validate_service;
+use super::definition::{ValidService, validate_service};
 use super::persisted::persist_service;
-use super::registry::{Origin, Service};
-use super::sync::Item;
+use super::registry::{Origin, Service, Updated};
+use super::sync::{Item, Write, is_denial};
+use super::tag_edits::TagEdits;
 use crate::api::agent::ServiceDefinition;
 use crate::api::{Error, ServiceUpdate};
 use crate::time::Instant;
 
+/// The token of an update's caller, and its use.
+#[derive(Clone, Copy)]
+pub(crate) enum CallerToken<'a> {
+    /// The token replaces that of the service.
+    Replaces(&'a str),
+    /// The token is used only if the servers refuse that of the service, which may have been deleted.
+    Spare(&'a str),
+}
+
 impl Registrations {
-    /// Registers the service `id` again with an update, in memory. Its checks are untouched, and so is its token unless
-    /// `new_token` is given.
+    /// Registers the service `id` again with an update, in memory. Its checks are untouched.
     ///
     /// A service from a configuration file stays one, so the next reload or restart undoes the update. As a stored
     /// registration, the service would outlive its removal from the file, without its checks.
@@ -22,34 +31,89 @@ impl Registrations {
         now: Instant,
         id: &str,
         update: &ServiceUpdate,
-        new_token: Option<&str>,
+        token: CallerToken<'_>,
     ) -> Result<Change, Error> {
         let old = self.registry.service(id).ok_or_else(|| Error::ServiceNotRegistered(id.to_owned()))?;
         let origin = old.origin;
+        let configured = old.configured.clone();
         let mut definition = definition_of(old);
-        if let Some(token) = new_token {
-            token.clone_into(&mut definition.token);
+        let mut spare_token = None;
+        match token {
+            CallerToken::Replaces(token) => token.clone_into(&mut definition.token),
+            CallerToken::Spare(token) if token.is_empty() || token == old.token => {}
+            CallerToken::Spare(token) => spare_token = Some(token.to_owned()),
         }
         update.apply_to(&mut definition)?;
         let valid = validate_service(&definition, &self.options, origin)?;
         self.check_capacity_for_service(&valid, OmittedChecks::Stay)?;
 
-        let is_unpublished = self.sync.is_dirty(&Item::Service(id.to_owned()));
-        let has_updated_tags = update.concerns_tags() || old.has_updated_tags && is_unpublished;
-        if definition.enable_tag_override && !update.concerns_tags() && !is_unpublished {
-            // The catalog may have newer tags, which the write must not undo.
-            self.sync.compare_now(now);
-        }
-
         let mut change = Change::default();
         if origin == Origin::Client {
             change.set_service(id, persist_service(&valid.service));
         }
-        self.put_service(now, valid, origin);
+        let tag_edits = self.unpublished_tag_edits(old).map(|edits| edits.followed_by(update));
+        self.put_updated(now, valid, origin, Updated { tag_edits, spare_token });
         if let Some(service) = self.registry.service_mut(id) {
-            service.has_updated_tags = has_updated_tags;
+            service.configured = configured;
         }
         Ok(change)
+    }
+
+    /// Restores the definition of an updated service from its unchanged file. With `enable_tag_override`, the service
+    /// keeps its tags, as it does at a restart.
+    pub(super) fn undo_updates(&mut self, now: Instant, service: ServiceDefinition) {
+        let Some(old) = self.registry.service(&service.id).filter(|old| old.updated.is_some()) else { return };
+        let tags = old.entry.tags.clone();
+        let tag_edits = self.unpublished_tag_edits(old);
+        let keeps_tags = tag_edits.is_some();
+        let id = service.id.clone();
+        let valid = ValidService { service, checks: Vec::new() };
+        self.put_updated(now, valid, Origin::File, Updated { tag_edits, spare_token: None });
+        if let Some(service) = self.registry.service_mut(&id) {
+            if keeps_tags {
+                service.entry.tags = tags;
+            } else {
+                service.updated = None;
+            }
+        }
+    }
+
+    /// Returns the changes to a service's tags that the catalog lacks, or `None` without `enable_tag_override`.
+    fn unpublished_tag_edits(&self, service: &Service) -> Option<TagEdits> {
+        if !service.entry.enable_tag_override {
+            return None;
+        }
+        if !self.sync.is_dirty(&Item::Service(service.entry.id.clone())) {
+            return Some(TagEdits::NONE);
+        }
+        // Without edits, the unpublished change is a registration, whose tags must not be lost.
+        Some(service.updated.as_ref().and_then(|updated| updated.tag_edits.clone()).unwrap_or(TagEdits::All))
+    }
+
+    fn put_updated(&mut self, now: Instant, valid: ValidService, origin: Origin, updated: Updated) {
+        if matches!(updated.tag_edits, Some(TagEdits::Single { .. })) {
+            // The catalog may have newer tags, which the write must not undo.
+            self.sync.compare_now(now);
+        }
+        let id = valid.service.id.clone();
+        self.put_service(now, valid, origin);
+        if let Some(service) = self.registry.service_mut(&id) {
+            service.updated = Some(Box::new(updated));
+        }
+    }
+
+    /// Gives the service of a denied write its spare token. Returns whether the write should be repeated.
+    pub(super) fn try_spare_token(&mut self, write: &Write, error: &Error) -> bool {
+        let Some((Item::Service(id), _)) = write.items.first() else { return false };
+        if write.registers
+            && is_denial(error)
+            && let Some(service) = self.registry.service_mut(id)
+            && let Some(token) = service.updated.as_mut().and_then(|updated| updated.spare_token.take())
+        {
+            service.token = token;
+            return true;
+        }
+        false
     }
 }
 
