@@ -2,6 +2,7 @@
 
 import base64
 import concurrent.futures
+import contextlib
 import importlib
 import io
 import pkgutil
@@ -15,7 +16,7 @@ from lictor_client.api.agent_services_and_checks import (
     register_service,
 )
 from lictor_client.api.health import read_service_health
-from lictor_client.api.keys import apply_transaction, read_key, write_key
+from lictor_client.api.keys import apply_transaction, delete_key, read_key, write_key
 from lictor_client.api.sessions import create_session
 from lictor_client.types import File
 
@@ -46,8 +47,13 @@ assert write("empty") is True and read("empty").value is None
 
 # The client percent-encodes the slashes of a key.
 assert write("shop/a b/ü?", b"\xff\x00") is True and value_of(read("shop/a b/ü?")) == b"\xff\x00"
-assert read_key.sync("shop/", client=client, keys=True, separator="/") == ["shop/a b/"]
-assert [it.key for it in read_key.sync("shop/", client=client, recurse=True)] == ["shop/a b/ü?"]
+assert read_key.sync("shop/", client=client, keys=models.Flag.TRUE, separator="/") == ["shop/a b/"]
+assert [it.key for it in read_key.sync("shop/", client=client, recurse=models.Flag.TRUE)] == ["shop/a b/ü?"]
+
+# The agent would treat `recurse=false` like `recurse`, so the client must not send it.
+with contextlib.suppress(AttributeError):
+    delete_key.sync("shop/", client=client, recurse=False)
+assert read("shop/a b/ü?")
 
 
 # Check-and-set.

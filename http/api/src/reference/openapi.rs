@@ -56,6 +56,7 @@ fn components(source: &Source) -> Value {
     for name in source.objects.keys() {
         components["schemas"][name] = schema::of_object(source, name);
     }
+    components["schemas"]["Flag"] = schema::flag();
     for (fields, place) in [(&common.parameters, "query"), (&common.request_headers, "header")] {
         for field in fields {
             components["parameters"][component_name(field)] = parameter(source, field, place);

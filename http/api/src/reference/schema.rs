@@ -30,13 +30,18 @@ pub(super) fn of_type(source: &Source, kind: &str) -> Value {
         "base64" => json!({ "type": "string", "contentEncoding": "base64" }),
         "duration" => json!({ "type": "string", "format": "go-duration" }),
         "time" => json!({ "type": "string", "format": "date-time" }),
-        // The agent checks only whether the parameter is present, so `false` would mean the same as `true`.
-        "flag" => json!({ "type": "boolean", "const": true }),
+        "flag" => json!({ "$ref": "#/components/schemas/Flag" }),
         name => {
             source.object(name);
             json!({ "$ref": format!("#/components/schemas/{name}") })
         }
     }
+}
+
+/// Returns the schema of a parameter that counts by its presence. It is no boolean, because generated clients would send
+/// `recurse=false`, which deletes a prefix.
+pub(super) fn flag() -> Value {
+    json!({ "type": "string", "enum": ["true"], "description": "A flag that is on with any value. Omit it to turn it off." })
 }
 
 /// Returns the schema of an object. The schema permits further fields, because later releases may add some.
