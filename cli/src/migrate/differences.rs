@@ -38,6 +38,7 @@ pub(super) fn examine(theirs: &Value, report: &mut Report) {
     if theirs["DNSDomain"] == "" {
         report.problem(KIND, "domain", "an empty domain means consul, so DNS names would change");
     }
+    examine_check_tls(theirs, report);
 
     let mut note = |is_affected: bool, key: &str, why: &str| {
         if is_affected {
@@ -83,6 +84,21 @@ pub(super) fn examine(theirs: &Value, report: &mut Report) {
         "client_addr",
         "0.0.0.0 serves only IPv4. If clients use IPv6, set \"0.0.0.0 ::\" after the switch",
     );
+}
+
+fn examine_check_tls(theirs: &Value, report: &mut Report) {
+    const KEY: &str = "enable_agent_tls_for_checks";
+    if *first(theirs, &["/TLS/EnableAgentTLSForChecks", "/EnableAgentTLSForChecks"]) != true {
+        return;
+    }
+    if theirs["AutoEncryptTLS"] == true {
+        let why = "checks would present a certificate from a Lictor server's own CA, which services do not trust: \
+                   replace auto_encrypt.tls with cert_file and key_file";
+        report.problem(KIND, KEY, why);
+    } else {
+        let why = "checks verify their target's host name instead of server_name: set TLSServerName if they differ";
+        report.note(KIND, KEY, why);
+    }
 }
 
 /// Reports where Lictor's reading of the configuration files differs from the settings of the running agent.
@@ -214,6 +230,12 @@ mod tests {
         };
         let (enabled, legacy) = ("acl { enabled = true }", r#"acl_datacenter = "dc1""#);
         let problems = [
+            (
+                "enable_agent_tls_for_checks",
+                "",
+                json!({ "AutoEncryptTLS": true, "EnableAgentTLSForChecks": true }),
+                json!({ "AutoEncryptTLS": true, "EnableAgentTLSForChecks": false }),
+            ),
             ("domain", "", json!({ "DNSDomain": "" }), json!({ "DNSDomain": "consul." })),
             (
                 "telemetry.metrics_prefix",
@@ -244,6 +266,7 @@ mod tests {
             ),
         ];
         let notes = [
+            ("enable_agent_tls_for_checks", "", json!({ "TLS": { "EnableAgentTLSForChecks": true } }), json!({})),
             ("-dev", "", json!({ "DevMode": true }), json!({ "DevMode": false })),
             ("log_file", "", json!({ "Logging": { "LogFilePath": "/a/" } }), json!({ "LogFile": "" })),
             ("enable_syslog", "", json!({ "EnableSyslog": true }), json!({ "EnableSyslog": false })),

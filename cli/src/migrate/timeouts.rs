@@ -25,6 +25,11 @@ pub(super) fn examine(settings: &Value, checks: &Value, local: Option<(&Config, 
         names = reported(settings, checks);
     }
     if names.is_empty() {
+        if local.is_none() && checks.as_object().is_some_and(|checks| checks.values().any(hides_interval)) {
+            let why = "this release of Consul does not report the intervals of checks: add -data-dir to learn whether a \
+                       check needs this setting";
+            report.note("setting", "check_default_timeout", why);
+        }
         return;
     }
 
@@ -72,10 +77,19 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 fn is_affected(check: &Value) -> bool {
     let text = |key: &str| check[key].as_str().unwrap_or_default();
     let time = |key: &str| duration::parse_positive(text(key)).flatten();
-    let is_kind = |kind: &str| !text(kind).is_empty() || text("Type").eq_ignore_ascii_case(kind);
-    ["HTTP", "TCP", "GRPC", "H2PING"].into_iter().any(is_kind)
+    sends_requests(check)
         && time("Timeout").is_none()
         && time("Interval").is_some_and(|interval| interval < CONSUL_TIMEOUT)
+}
+
+fn hides_interval(check: &Value) -> bool {
+    sends_requests(check) && check["Interval"].is_null()
+}
+
+fn sends_requests(check: &Value) -> bool {
+    let text = |key: &str| check[key].as_str().unwrap_or_default();
+    let is_kind = |kind: &str| !text(kind).is_empty() || text("Type").eq_ignore_ascii_case(kind);
+    ["HTTP", "TCP", "GRPC", "H2PING"].into_iter().any(is_kind)
 }
 
 #[cfg(test)]

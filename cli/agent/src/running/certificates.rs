@@ -1,12 +1,15 @@
 //! Loads the TLS certificates of a running agent, and replaces them on a reload.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use lictor_core::status::Inspection;
 use lictor_http::listener::Handshake;
 use lictor_runtime::CheckTls;
-use lictor_runtime::tls::{Acceptor, Authority, CaPathWarning, Files, Issued, Material, PeerTls, Policy};
+use lictor_runtime::tls::{
+    Acceptor, Authority, CaPathWarning, Files, Issued, Material, PeerTls, Policy, nested_ca_files,
+};
 use tracing::warn;
 
 use crate::plan::Plan;
@@ -28,6 +31,8 @@ pub(crate) struct Certificates {
     periods: Arc<Mutex<Inspection>>,
     /// The warnings about `ca_path` of the loaded files.
     ca_path_warnings: Arc<Mutex<Vec<CaPathWarning>>>,
+    /// The `ca_path` settings whose subdirectories the loaded files exclude.
+    flat_ca_paths: Arc<Mutex<Vec<PathBuf>>>,
 }
 
 impl Certificates {
@@ -60,6 +65,7 @@ impl Certificates {
             issued,
             periods: Arc::new(Mutex::new(periods(&material, &https_material))),
             ca_path_warnings: Arc::new(Mutex::new(ca_path_warnings(&material, &https_material))),
+            flat_ca_paths: Arc::new(Mutex::new(flat_ca_paths(&plan.tls))),
         })
     }
 
@@ -80,6 +86,20 @@ impl Certificates {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a `ca_path` has lost the certificates at its top level, so that skipped subdirectories would become
+    /// trusted. This happens for a moment while a script replaces the files.
+    fn check_ca_depth(&self, tls: &Tls) -> Result<(), String> {
+        let flat = self.flat_ca_paths.lock().unwrap_or_else(PoisonError::into_inner);
+        match lone_ca_paths(tls).find(|ca_path| flat.contains(ca_path) && !nested_ca_files(ca_path).is_empty()) {
+            Some(ca_path) => Err(format!(
+                "ca_path {} no longer has a certificate at its top level: restore one, or restart the agent to trust \
+                 the subdirectories",
+                ca_path.display()
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns the current state of the certificates.
@@ -117,7 +137,11 @@ impl Certificates {
             let change = if is_wanted { "enabled" } else { "disabled" };
             return Err(format!("auto_encrypt.tls cannot be {change} by a reload: restart the agent"));
         }
+        // The files may change while they are read, so the check runs before and after.
+        self.check_ca_depth(&plan.tls)?;
         let (material, https_material) = load(&plan.tls, self.https.is_some(), self.issued.as_ref(), &mut log_warning)?;
+        self.check_ca_depth(&plan.tls)?;
+        let flat = flat_ca_paths(&plan.tls);
         let warnings = ca_path_warnings(&material, &https_material);
         self.check_ca_path(&warnings)?;
         let https = self.https.clone().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
@@ -130,6 +154,7 @@ impl Certificates {
             current.checks.replace(checks_use_agent_tls.then_some(&material));
             *current.periods.lock().unwrap_or_else(PoisonError::into_inner) = periods(&material, &https_material);
             *current.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
+            *current.flat_ca_paths.lock().unwrap_or_else(PoisonError::into_inner) = flat;
             current.notes().iter().for_each(log_warning);
             if let Some(replace) = replace_peers {
                 replace();
@@ -166,6 +191,15 @@ fn ca_path_warnings(material: &Material, https_material: &Material) -> Vec<CaPat
         [material, https_material].into_iter().filter_map(Material::ca_path_warning).cloned().collect();
     warnings.dedup_by_key(|warning| warning.to_string());
     warnings
+}
+
+/// Returns the `ca_path` settings that have no `ca_file` beside them.
+fn lone_ca_paths(tls: &Tls) -> impl Iterator<Item = &PathBuf> {
+    [&tls.files, &tls.https_files].into_iter().filter(|files| files.ca_file.is_none()).flat_map(|files| &files.ca_path)
+}
+
+fn flat_ca_paths(tls: &Tls) -> Vec<PathBuf> {
+    lone_ca_paths(tls).filter(|ca_path| nested_ca_files(ca_path).is_empty()).cloned().collect()
 }
 
 fn log_warning(warning: impl std::fmt::Display) {

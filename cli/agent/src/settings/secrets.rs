@@ -1,5 +1,6 @@
 //! The gossip key and the agent's tokens from environment variables, or from the files that their `_FILE` twins name.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,7 +34,11 @@ const VARIABLES: [(&str, Field); 8] = [
 
 /// The secrets that the environment provides. Clones share the values that were last read from files.
 #[derive(Clone, Default)]
-pub(crate) struct Secrets(Arc<[Secret]>);
+pub(crate) struct Secrets {
+    secrets: Arc<[Secret]>,
+    /// The names of variables that are probably misspelled.
+    unknown: Vec<String>,
+}
 
 impl fmt::Debug for Secrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,32 +64,46 @@ impl Secrets {
 
     /// Captures the variables of this process. Reads no file yet.
     pub(crate) fn from_environment() -> Self {
-        Self::from_variables(|name| env::var_os(name))
+        Self::from_variables(env::vars_os())
     }
 
-    fn from_variables(lookup: impl Fn(&str) -> Option<OsString>) -> Self {
-        let given = |name: &str| lookup(name).filter(|value| !value.as_encoded_bytes().trim_ascii().is_empty());
+    fn from_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Self {
+        let mut given: BTreeMap<String, OsString> = variables
+            .filter(|(_, value)| !value.as_encoded_bytes().trim_ascii().is_empty())
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
+            .collect();
         let secrets = VARIABLES.map(|(variable, field)| Secret {
             variable,
             field,
-            value: given(variable),
-            file: given(&twin(variable)).map(PathBuf::from),
+            value: given.remove(variable),
+            file: given.remove(&twin(variable)).map(PathBuf::from),
             last_read: Mutex::new(None),
         });
-        Self(Arc::new(secrets))
+        let unknown = given.into_keys().filter(|name| name.starts_with("LICTOR_ACL_") || name.starts_with(GOSSIP_KEY));
+        Self { secrets: Arc::new(secrets), unknown: unknown.collect() }
     }
 
     /// Returns the files that [`read`](Self::read) reads.
     pub(crate) fn files(&self) -> impl Iterator<Item = PathBuf> {
-        self.0.iter().filter_map(|secret| secret.file.clone())
+        self.secrets.iter().filter_map(|secret| secret.file.clone())
     }
 
     /// Returns the secrets as settings. A file that has become unusable keeps its previous value, with a warning. No
     /// error or warning quotes a variable, because a user may have put a secret in place of a path.
     pub(crate) fn read(&self, warnings: &mut Vec<String>) -> Result<PartialConfig, String> {
         let mut config = PartialConfig::default();
-        for secret in self.0.iter() {
-            *(secret.field)(&mut config) = secret.read(warnings)?;
+        for secret in self.secrets.iter() {
+            let value = secret.read(warnings)?;
+            if value
+                .as_ref()
+                .is_some_and(|it| ['"', '\''].iter().any(|&quote| it.starts_with(quote) && it.ends_with(quote)))
+            {
+                warnings.push(format!("the quotes around the secret of {} count as part of it", secret.variable));
+            }
+            *(secret.field)(&mut config) = value;
+        }
+        for name in &self.unknown {
+            warnings.push(format!("the variable {name:?} is unknown and ignored: check its spelling"));
         }
         Ok(config)
     }
@@ -149,7 +168,7 @@ mod tests {
     use crate::settings::SETTINGS;
 
     fn secrets(variables: &[(&str, &str)]) -> Secrets {
-        Secrets::from_variables(|name| variables.iter().find(|(own, _)| *own == name).map(|(_, value)| (*value).into()))
+        Secrets::from_variables(variables.iter().map(|(name, value)| (name.into(), value.into())))
     }
 
     #[test]
@@ -172,6 +191,22 @@ mod tests {
     fn empty_variables_count_as_unset() {
         let empty = secrets(&[("LICTOR_ENCRYPT", ""), ("LICTOR_ENCRYPT_FILE", ""), ("LICTOR_ACL_TOKENS_DNS", "\n")]);
         assert_eq!(empty.read(&mut Vec::new()), Ok(PartialConfig::default()));
+    }
+
+    #[test]
+    fn misspelled_names_and_quotes_cause_warnings_without_the_secret() {
+        for (name, value, count) in [
+            ("LICTOR_ACL_TOKEN_AGENT", "hunter2", 1),
+            ("LICTOR_ENCRYPT_KEY", "hunter2", 1),
+            ("LICTOR_ACL_TOKENS_AGENT", "\"hunter2\"", 1),
+            ("LICTOR_ACL_TOKENS_AGENT", "'hunter2", 0),
+            ("LICTOR_PORT", "1", 0),
+        ] {
+            let mut warnings = Vec::new();
+            secrets(&[(name, value)]).read(&mut warnings).unwrap();
+            assert_eq!(warnings.len(), count, "{name}={value}");
+            assert!(warnings.iter().all(|warning| warning.contains(name) && !warning.contains("hunter2")));
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
@@ -91,7 +92,13 @@ impl Tls {
         } else {
             self.verified.get_or_try_init(|| verified(material())).await?
         };
-        Ok(config.clone())
+        if self.agent.is_none() {
+            return Ok(config.clone());
+        }
+        // A resumed session keeps its old client certificate, or has none if `auto_encrypt` issued it later.
+        let mut config = ClientConfig::clone(config);
+        config.resumption = Resumption::disabled();
+        Ok(Arc::new(config))
     }
 }
 

@@ -78,4 +78,8 @@ fn agent_and_commands_accept_files_and_subdirectories_as_ca_path() {
     assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
     until("the warning", || agent.output().contains("skips those in its subdirectories").then_some(()));
     assert!(succeeds(&agent, &other, &trusting) && !succeeds(&agent, &own, &trusting));
+
+    fs::remove_file(own.path("cas/other.pem")).unwrap();
+    assert!(agent.ask("PUT", "/v1/agent/reload", b"").text().contains("no longer has a certificate at its top level"));
+    assert!(succeeds(&agent, &other, &trusting) && !succeeds(&agent, &own, &trusting));
 }
