@@ -47,8 +47,13 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup update stable
+      - name: Install the tools of the profile-guided build
+        run: |
+          rustup component add llvm-tools
+          sudo apt-get update
+          sudo apt-get install -y wrk
       - name: Build the Debian package and the tarball
-        run: cli/packaging/build --out dist
+        run: cli/packaging/build --profile-guided --out dist
       - name: Install the Debian package, and run both programs
         run: |
           sudo apt-get install -y ./dist/*.deb

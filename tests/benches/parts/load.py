@@ -37,8 +37,8 @@ class Figures:
     p99: float = 0
 
 
-def wrk(url, connections, seconds, *flags, before=()):
-    command = [*before, "wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout=10s", "--latency", *flags, url]
+def wrk(url, connections, seconds, *flags, before=(), arguments=()):
+    command = [*before, "wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout=10s", "--latency", *flags, url, *arguments]
     output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
     if "Non-2xx" in output or "Socket errors" in output:
         sys.exit(f"requests have failed:\n{output}")

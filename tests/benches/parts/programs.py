@@ -53,6 +53,14 @@ class Program:
         self.process.kill()
         self.process.wait()
 
+    def stop(self):
+        """Kills the program. An instrumented agent gets SIGTERM instead, because it writes its profile when it exits."""
+        if "LLVM_PROFILE_FILE" in os.environ:
+            self.process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.process.wait(30)
+        self.kill()
+
     def connect(self):
         if self.process.poll() is not None:
             sys.exit(f"{' '.join(self.command)} has ended:\n{self.log.read_text()[-2000:]}")
@@ -88,14 +96,14 @@ class Site(contextlib.ExitStack):
 
     def start(self, command, address, port):
         program = Program(command, address, port, self.folder / f"{address}.log")
-        self.callback(program.kill)
+        self.callback(program.stop)
         return program
 
     def agent(self, binary, *flags, config=None, before=()):
         """Starts an agent of Lictor or Consul. `before` is a command that runs it."""
         address = next(ADDRESSES)
         file = self.folder / f"{address}.json"
-        file.write_text(json.dumps({"disable_update_check": True, "log_level": "warn", **(config or {})}))
+        file.write_text(json.dumps({"disable_update_check": True, "log_level": "warn", "leave_on_terminate": False, **(config or {})}))
         data = [] if "-dev" in flags else [f"-data-dir={self.folder / address}"]
         own = [f"-node=n{address.replace('.', '-')}", f"-bind={address}", f"-client={address}", f"-config-file={file}"]
         return self.start([*before, binary, "agent", *own, *data, *flags], address, 8500)
