@@ -269,9 +269,10 @@ def run(options: argparse.Namespace) -> None:
                 measures = {at: functools.partial(microseconds, case, it, options.seconds) for at, it in enumerate(subjects)}
                 times = [statistics.median(taken) for taken in report.in_turns(options.rounds, measures).values()]
                 cells = [f"{report.number(median)} µs" for median in times]
-                report.row(path, name, cells[0], *(cell for at in others for cell in (cells[at], f"{times[at] / times[0]:.2f}")))
+                ratios = [report.quotient(median, times[0]) for median in times]
+                report.row(path, name, cells[0], *(cell for at in others for cell in (cells[at], f"{ratios[at]:.2f}")))
                 for at in others if name in SMALL else ():
-                    small_ratios[at].append(times[at] / times[0])
+                    small_ratios[at].append(ratios[at])
 
     for at, ratios in small_ratios.items():
         if ratios:

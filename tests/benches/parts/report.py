@@ -14,6 +14,11 @@ def row(*cells):
     print("| " + " | ".join(str(cell) for cell in cells) + " |", flush=True)
 
 
+def quotient(one: float, other: float) -> float:
+    """Divides two figures as `number` prints them, so that a reader gets the same result."""
+    return float(f"{one:.3g}") / float(f"{other:.3g}")
+
+
 def number(value):
     """Formats three significant digits."""
     rounded = float(f"{value:.3g}")
@@ -21,9 +26,9 @@ def number(value):
 
 
 def ratio(ours, theirs, digits=2):
-    """Formats the median of the rounds' ratios, with the lowest and the highest."""
+    """Formats the ratio of the medians, with the lowest and the highest ratio of a round."""
     ratios = [one / other for one, other in zip(ours, theirs)]
-    return f"{statistics.median(ratios):.{digits}f} ({min(ratios):.{digits}f}–{max(ratios):.{digits}f})"
+    return f"{quotient(statistics.median(ours), statistics.median(theirs)):.{digits}f} ({min(ratios):.{digits}f}–{max(ratios):.{digits}f})"
 
 
 def in_turns(rounds, measures):

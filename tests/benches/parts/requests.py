@@ -112,7 +112,7 @@ def v3_cells(rates, row, v2):
     """Returns the cells that compare Lictor with the faster layout of etcd v3, and the lower of the ratios against v2 and v3."""
     best = max(layouts(row[3]), key=lambda layout: statistics.median(rates[layout]))
     pairs = [(rates[LICTOR_BY_H2LOAD], rates[best]), *([(rates["Lictor"], rates[v2])] if v2 else [])]
-    lower = min(pairs, key=lambda pair: statistics.median(ours / theirs for ours, theirs in zip(*pair)))
+    lower = min(pairs, key=lambda pair: statistics.median(pair[0]) / statistics.median(pair[1]))
     return per_second(rates[LICTOR_BY_H2LOAD]), f"{per_second(rates[best])} ({best[0]} × {best[1]})", report.ratio(*pairs[0]), report.ratio(*lower)
 
 
