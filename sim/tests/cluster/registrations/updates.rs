@@ -11,6 +11,8 @@ use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster};
 use super::service;
 use crate::support::{DONE, SECOND};
 
+type Edit = fn(&mut ServiceUpdate);
+
 fn update(cluster: &mut Cluster, token: &str, id: &str, change: impl FnOnce(&mut ServiceUpdate)) -> Reply {
     let mut update = ServiceUpdate::default();
     change(&mut update);
@@ -95,7 +97,7 @@ fn invalid_update_changes_nothing() {
     let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
     let before = cluster.agent(ME).local().service("web").cloned();
-    let mistakes: [fn(&mut ServiceUpdate); 5] = [
+    let mistakes: [Edit; 5] = [
         |update| update.remove_tags.push("a".into()),
         |update| update.add_tags.push("x".repeat(128 << 10)),
         |update| update.passing_weight = Some(0),
@@ -175,7 +177,7 @@ fn single_tags_change_the_catalogs_current_tags_and_survive_a_reload() {
     let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.definitions = definitions.clone());
     cluster.run(SECOND * 5);
 
-    let steps: [(fn(&mut ServiceUpdate), &[&str]); 5] = [
+    let steps: [(Edit, &[&str]); 5] = [
         (|update| update.add_tags = vec!["z".into(), "a".into()], &["outside0", "z", "a"]),
         (|update| update.add_tags = vec!["a".into()], &["outside1", "a"]),
         (|update| update.remove_tags = vec!["outside2".into()], &[]),
