@@ -8,8 +8,8 @@ use std::fmt::{self, Display, Write as _};
 use lictor_core::api::kv::PutMode;
 use lictor_core::api::txn::{CatalogOp, KvOp, Op, Record};
 use lictor_core::api::{
-    Call, Consistency, Request, acl, agent, catalog, coordinate, event, exec, health, keyring, kv, operator, prepared,
-    session, snapshot, status,
+    Call, Consistency, Request, ServiceUpdate, acl, agent, catalog, coordinate, event, exec, health, keyring, kv,
+    operator, prepared, session, snapshot, status,
 };
 use lictor_core::duration;
 use lictor_core::exec::coordinator::{Canary, Options};
@@ -21,6 +21,25 @@ use super::values::{self, compact, extended, field, record, time, value};
 /// Formats a call's request, including its target datacenter.
 pub(crate) fn call(call: &Call) -> String {
     line(&call.request).params("dc", &call.datacenter).to_string()
+}
+
+/// Formats an update of the service `id`. Unlike other bodies, it keeps the empty values that have an effect.
+pub(crate) fn service_update(id: &str, update: &ServiceUpdate) -> String {
+    let fields = [
+        ("Tags", update.tags.is_some(), json!(update.tags)),
+        ("AddTags", !update.add_tags.is_empty(), json!(update.add_tags)),
+        ("RemoveTags", !update.remove_tags.is_empty(), json!(update.remove_tags)),
+        ("Meta", update.meta.is_some(), json!(update.meta)),
+        ("SetMeta", !update.set_meta.is_empty(), json!(update.set_meta)),
+        ("RemoveMeta", !update.remove_meta.is_empty(), json!(update.remove_meta)),
+        (
+            "Weights",
+            update.passing_weight.or(update.warning_weight).is_some(),
+            json!({ "Passing": update.passing_weight, "Warning": update.warning_weight }),
+        ),
+    ];
+    let body: Value = fields.into_iter().filter_map(|(name, is_set, value)| is_set.then_some((name, value))).collect();
+    Line { body: Some(body.to_string()), ..put("agent/service-update/", id) }.to_string()
 }
 
 /// Formats a key-value request.

@@ -204,7 +204,7 @@ impl OpenCall {
     fn describe_request(&self) -> String {
         match (&self.call.request, self.extensions.service_update()) {
             (Request::Agent(lictor_core::api::agent::Request::RegisterService(service)), Some(update)) => {
-                format!("PUT /v1/agent/service-update/{} with {update:?}", service.id)
+                request::service_update(&service.id, update)
             }
             _ => request::call(&self.call),
         }
