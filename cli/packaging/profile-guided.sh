@@ -28,13 +28,13 @@ find_training_tools() {
   command -v wrk >/dev/null || fail "wrk is missing, and the training needs it: install the package wrk"
 }
 
-# Runs a command with one more flag for rustc. Unlike RUSTFLAGS, the encoded variable allows spaces in the flag's path.
-with_rustc_flag() {
-  local flags IFS=$' \t\n'
+# Prints RUSTFLAGS and the given flags for CARGO_ENCODED_RUSTFLAGS, which allows spaces in paths.
+encode_flags() {
+  local flags
   read -ra flags <<<"${RUSTFLAGS:-}"
-  flags+=("$1")
-  IFS=$'\x1f'
-  CARGO_ENCODED_RUSTFLAGS="${flags[*]}" "${@:2}"
+  flags+=("$@")
+  local IFS=$'\x1f'
+  echo "${flags[*]}"
 }
 
 # Runs the training with the instrumented agent $1, and writes the profile to the file $2.
@@ -63,17 +63,18 @@ expect_hot_code() {
   done
 }
 
-# Builds the agent, and sets `binary`. Both builds need the same target and settings, which determine the symbols' names.
+# Builds the agent, and sets `binary`. Both builds must use `compile`, because Cargo's settings determine the symbols' names.
 build_guided_agent() {
   local folder
   folder=$(realpath -m "$target/profile-guided")
   local options=(--bin lictor --target-dir "$folder") profile=$folder/agent.profdata
   binary=$folder/$triple/dist/lictor
 
-  # Only this machine runs the instrumented agent, so the system's linker suffices.
-  with_rustc_flag "-Cprofile-generate=$folder/unused" cargo build --profile dist --locked --target "$triple" "${options[@]}"
+  # Zig cannot link the profiler's runtime. Only this machine runs the instrumented agent, so the system's linker suffices.
+  CARGO_ENCODED_RUSTFLAGS=$(encode_flags "-Cprofile-generate=$folder/unused" -Clinker=cc) compile "${options[@]}"
   train "$binary" "$profile"
-  with_rustc_flag "-Cprofile-use=$profile" compile "${options[@]}" --message-format json-render-diagnostics >"$folder/messages"
+  CARGO_ENCODED_RUSTFLAGS=$(encode_flags "-Cprofile-use=$profile") compile "${options[@]}" \
+    --message-format json-render-diagnostics >"$folder/messages"
   expect_hot_code "$folder/messages"
   [[ $(objdump --section-headers "$binary") != *__llvm_prf_* ]] || fail "$binary would write a profile: check RUSTFLAGS"
 }
