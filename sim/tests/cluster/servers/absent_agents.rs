@@ -88,6 +88,30 @@ fn replacement_ends_only_the_sessions_that_depend_on_the_old_agent() {
 }
 
 #[test]
+fn replaced_server_loses_its_sessions_soon_after_gossip_admits_the_newcomer() {
+    for seed in 0..sweep(2, 12) {
+        let mut cluster = three_servers(seed);
+        let leader = cluster.leader().unwrap();
+        let host = leader % 3 + 1;
+        let old = create_session(&mut cluster, host);
+        let name = format!("n{host}");
+        cluster.wipe(host);
+        cluster.start(Config { name: name.clone(), server: true, ..client(8) });
+        cluster.join(8, leader);
+
+        let id = peer_id(8).0.to_string();
+        let is_admitted = |cluster: &Cluster| cluster.agent(leader).gossip().member(&name).unwrap().id() == Some(&id);
+        for _ in 0..60 {
+            if !is_admitted(&cluster) {
+                cluster.run(SECOND);
+            }
+        }
+        cluster.run(SECOND * 3);
+        assert!(is_admitted(&cluster) && cluster.session_is_gone(old), "seed {seed}");
+    }
+}
+
+#[test]
 fn newcomer_that_reaches_only_followers_ends_the_old_sessions() {
     for seed in 0..sweep(1, 12) {
         let (mut cluster, old) = with_holder(seed);

@@ -185,6 +185,14 @@ impl Verdicts {
         let responsive = servers.filter(is_responsive);
         self.witnesses = responsive.map(|server| server.name).collect();
         self.witnesses.extend_from_slice(&self.client_witnesses);
+        // An answer carries only a name, so a newcomer's answer would count for the agent that it has replaced.
+        let has_rival = |name: &Name| {
+            let rival = gossip.listed_member(name.as_str()).and_then(|member| holders.rival_address(now, member));
+            rival.is_some() && self.accused.contains_key(name)
+        };
+        if !self.witnesses.iter().all(has_rival) {
+            self.witnesses.retain(|name| !has_rival(name));
+        }
         for name in &self.witnesses {
             gossip.recheck(now, name, self.void_rounds > 0);
             if has_new_grace {
