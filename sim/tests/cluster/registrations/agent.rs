@@ -229,3 +229,26 @@ fn services_sync_as_soon_as_a_server_is_found() {
         cluster.run_until(SECOND, |cluster| cluster.log_after(Index(0)).iter().any(|command| command.contains("web")))
     );
 }
+
+#[test]
+fn only_the_first_comparison_is_repeated_under_a_new_leader() {
+    let mut cluster = crate::quiet::three_servers(1);
+    cluster.start(client(9));
+    cluster.join(9, 1);
+    cluster.run(SECOND * 5);
+
+    for is_removed in [true, false] {
+        // A direct write stands for a late one of the agent's previous process.
+        let node = catalog::Node::clone(cluster.leading_agent().store().node("n9").unwrap());
+        let service = catalog::Service { id: "late".into(), name: "late".into(), ..Default::default() };
+        let registration = catalog::Registration { node, service: Some(service), checks: Vec::new() };
+        assert_eq!(cluster.ask(9, catalog::Request::Register(Box::new(registration))), DONE);
+
+        cluster.restart(cluster.leader().unwrap());
+        cluster.run_until_leader();
+        // An idle client agent learns of a leader only with its next request.
+        assert!(cluster.ask(9, crate::support::put("key", "value")).is_ok());
+        cluster.run(SECOND * 5);
+        assert_eq!(cluster.leading_agent().store().service("n9", "late").is_none(), is_removed);
+    }
+}

@@ -287,6 +287,9 @@ impl Agent {
         };
         self.reroute(|attempt| attempt.term.is_some_and(|term| leader != Some((attempt.to, term))));
         self.services.registrations.handle_new_leader(self.cx.now);
+        if let Some((_, term)) = leader {
+            self.services.registrations.note_leader_term(self.cx.now, term);
+        }
     }
 
     /// Withdraws each forwarded call for which `is_lost` returns `true`.

@@ -105,7 +105,7 @@ use crate::api;
 use crate::api::catalog::{Check, Node, Service};
 use crate::config::{self, Config};
 use crate::disk::file::FileName;
-use crate::id::CheckRunId;
+use crate::id::{CheckRunId, Term};
 use crate::rng::Rng;
 use crate::services::check_run::{CheckRun, CheckSettings};
 use crate::time::Instant;
@@ -279,6 +279,11 @@ impl Registrations {
     /// server.
     pub fn handle_new_leader(&mut self, now: Instant) {
         self.sync.handle_new_leader(now, &mut self.rng);
+    }
+
+    /// Records the term of the current leader.
+    pub(crate) fn note_leader_term(&mut self, now: Instant, term: Term) {
+        self.sync.note_leader_term(now, term, &mut self.rng);
     }
 
     /// Returns the service with this ID.

@@ -23,6 +23,7 @@ pub(super) use super::item::{Item, folded};
 use super::waits::Waits;
 use crate::api::Error;
 use crate::api::catalog::{Check, NodeServices};
+use crate::id::Term;
 use crate::id::Ticket;
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
@@ -175,6 +176,10 @@ pub(super) struct Sync {
     earliest_retry: Option<Instant>,
     /// Whether a new leader became known while requests were pending. Their failure says nothing about that leader.
     predates_leader: bool,
+    /// The number of comparisons that this process has finished, up to 255.
+    comparisons: u8,
+    /// The term of the last known leader.
+    leader_term: Option<Term>,
     /// Whether the current failure has already been reported.
     unreachable_reported: bool,
     /// Whether the servers rejected a write in the current sync period (first flag) and in the previous one (second
@@ -209,6 +214,8 @@ impl Sync {
             is_consistent: false,
             earliest_retry: None,
             predates_leader: false,
+            comparisons: 0,
+            leader_term: None,
             unreachable_reported: false,
             refused: (false, false),
             splits_checks: false,
@@ -636,6 +643,7 @@ impl Sync {
         self.is_consistent = true;
         self.earliest_retry = None;
         self.last_comparison = now;
+        self.comparisons = self.comparisons.saturating_add(1);
         self.read_refusal = None;
         self.refused = (false, self.refused.0);
         self.splits_checks = false;
@@ -647,6 +655,14 @@ impl Sync {
     pub(super) fn handle_new_leader(&mut self, now: Instant, rng: &mut Rng) {
         self.predates_leader = self.comparison.is_some() || !self.writes.is_empty();
         if !self.is_consistent && self.comparison.is_none() {
+            self.compare_soon(now, rng);
+        }
+    }
+
+    /// Repeats the first comparison if the leader changes after it. The new leader may commit a write of the agent's
+    /// previous process, which that comparison could not see, and which this process does not know.
+    pub(super) fn note_leader_term(&mut self, now: Instant, term: Term, rng: &mut Rng) {
+        if self.leader_term.replace(term).is_some_and(|known| known < term) && self.comparisons == 1 {
             self.compare_soon(now, rng);
         }
     }
