@@ -65,9 +65,16 @@ pub(super) struct Context {
     actions: VecDeque<Action>,
     /// The newest protocol version that each live member can read. The map covers both the LAN and the WAN pool.
     pub(super) protocols: Arc<BTreeMap<PeerId, Protocol>>,
-    /// The last leader that this agent has heard from, with its newest protocol version. After a restart, the agent may know
-    /// its leader before gossip does.
-    pub(super) leader_protocol: Option<(PeerId, Protocol)>,
+    /// The version in the last message from a leader.
+    leader_protocol: Option<StatedProtocol>,
+}
+
+/// The newest protocol version of a server, as one of its messages stated it.
+#[derive(Clone, Copy, Debug)]
+struct StatedProtocol {
+    server: PeerId,
+    version: Protocol,
+    at: Instant,
 }
 
 impl Context {
@@ -119,8 +126,23 @@ impl Context {
     }
 
     /// Returns the newest protocol version that `peer` supports, if that is known.
+    ///
+    /// After a restart of either agent, a leader's messages can arrive before its gossip. They outrank an older tag only
+    /// while they keep arriving, because the leader may restart with an older release.
     pub(super) fn protocol_of(&self, peer: PeerId) -> Option<Protocol> {
-        self.protocols.get(&peer).copied().or_else(|| Some(self.leader_protocol.filter(|(id, _)| *id == peer)?.1))
+        let tagged = self.protocols.get(&peer).copied();
+        let Some(stated) = self.leader_protocol.filter(|stated| stated.server == peer) else { return tagged };
+        let is_newer = Some(stated.version) > tagged;
+        if is_newer && (tagged.is_none() || self.now.since(stated.at) < self.config.raft.election_timeout) {
+            Some(stated.version)
+        } else {
+            tagged
+        }
+    }
+
+    /// Records the protocol version in a message from the leader.
+    pub(super) const fn note_leader_protocol(&mut self, server: PeerId, version: Protocol) {
+        self.leader_protocol = Some(StatedProtocol { server, version, at: self.now });
     }
 
     /// Returns whether this agent's protocol includes the identity of clusters.
@@ -376,4 +398,28 @@ fn replace(file: &str, bytes: Bytes) -> [FileOp; 3] {
         FileOp::Write { file: draft.clone(), offset: 0, bytes },
         FileOp::Rename { file: draft, to: file.to_owned() },
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaders_message_outranks_an_older_tag_only_while_it_is_recent() {
+        let config = Config::new(PeerId::numbered(1), "n1", "10.0.0.1:8300".parse().unwrap());
+        let mut cx = Context::new(Arc::new(config), Instant::ZERO);
+        let leader = PeerId::numbered(2);
+        let tagged = |version| Arc::new(BTreeMap::from([(leader, version)]));
+        cx.note_leader_protocol(leader, Protocol::V9);
+        assert_eq!(cx.protocol_of(PeerId::numbered(3)), None);
+        cx.protocols = tagged(Protocol::V10);
+        assert_eq!(cx.protocol_of(leader), Some(Protocol::V10));
+        cx.protocols = tagged(Protocol::V7);
+        assert_eq!(cx.protocol_of(leader), Some(Protocol::V9));
+
+        cx.now = Instant::ZERO + cx.config.raft.election_timeout;
+        assert_eq!(cx.protocol_of(leader), Some(Protocol::V7));
+        cx.protocols = Arc::default();
+        assert_eq!(cx.protocol_of(leader), Some(Protocol::V9));
+    }
 }

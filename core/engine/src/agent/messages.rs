@@ -68,7 +68,7 @@ impl Agent {
                 }
                 self.raft.handle_annotated(self.cx.now, from, message, header.and_then(|header| header.annotation));
                 if self.raft.leader() == Some(from) {
-                    self.cx.leader_protocol = Some((from, knows));
+                    self.cx.note_leader_protocol(from, knows);
                 }
             }
             Body::Forward(forward) => {
@@ -131,7 +131,7 @@ impl Agent {
         self.handle_report(from, report);
         if !self.cx.config.server {
             if leader.is_some_and(|leader| leader.id == from) {
-                self.cx.leader_protocol = Some((from, knows));
+                self.cx.note_leader_protocol(from, knows);
             }
             self.learn_leader(from, leader, staleness);
         }

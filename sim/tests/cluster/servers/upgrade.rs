@@ -63,6 +63,26 @@ fn upgrading_the_last_server_activates_the_new_version() {
 }
 
 #[test]
+fn follower_uses_the_new_version_before_gossip_reports_the_leaders_upgrade() {
+    let mut tried = 0;
+    for seed in 0..5 {
+        let mut cluster = servers_with(seed, 3, |config| config.protocol = Protocol::V7);
+        upgrade(&mut cluster, 1);
+        cluster.run(SECOND * 5);
+        cluster.drop_gossip(1);
+        upgrade(&mut cluster, 2);
+        upgrade(&mut cluster, 3);
+        assert!(cluster.run_until(SECOND * 10, |cluster| active_versions(cluster) == [Protocol::NEWEST; 3]));
+        if cluster.leader() != Some(1) {
+            tried += 1;
+            let reply = cluster.ask(1, by_rack());
+            assert!(matches!(reply, Ok(Response::QueryCreated(_))), "seed {seed}: {reply:?}");
+        }
+    }
+    assert!(tried > 0, "the server without gossip won every election");
+}
+
+#[test]
 fn missing_server_blocks_the_upgrade_until_it_is_removed() {
     let mut cluster = servers_with(2, 3, |config| config.protocol = Protocol::V7);
     cluster.power_off(3);
