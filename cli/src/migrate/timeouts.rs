@@ -113,4 +113,16 @@ mod tests {
         let checks = json!({ "api": { "CheckID": "api", "Type": "grpc", "Interval": "2s", "Timeout": "" } });
         assert_eq!(Vec::from_iter(reported(&settings, &checks)), ["api", "service:web", "short"]);
     }
+
+    #[test]
+    fn data_directory_is_suggested_only_if_consul_hides_the_interval_of_a_request() {
+        let suggests = |check: Value| {
+            let mut report = Report::default();
+            examine(&json!({}), &json!({ "c": check }), None, &mut report);
+            report.pretty().contains("add -data-dir")
+        };
+        assert!(suggests(json!({ "CheckID": "c", "Type": "http" })));
+        assert!(!suggests(json!({ "CheckID": "c", "Type": "http", "Interval": "30s" })));
+        assert!(!suggests(json!({ "CheckID": "c", "Type": "ttl" })));
+    }
 }

@@ -402,6 +402,26 @@ async fn certificate_is_verified_unless_skipped() {
 }
 
 #[tokio::test]
+async fn sessions_are_resumed_only_without_the_agents_certificate() {
+    let (server, _) = self_signed("127.0.0.1", rcgen::IsCa::NoCa).await;
+    let handshake = async |tls: &tls::CheckTls| {
+        let stream = tokio::net::TcpStream::connect(server.address).await.unwrap();
+        let mut stream = tls.current().secure(stream, "127.0.0.1".to_owned(), true).await.unwrap();
+        // The server's tickets precede its response.
+        stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+        stream.read_u8().await.unwrap();
+        stream.get_ref().1.handshake_kind().unwrap()
+    };
+    let tls = tls::CheckTls::default();
+    handshake(&tls).await;
+    assert_eq!(handshake(&tls).await, rustls::HandshakeKind::Resumed);
+
+    tls.replace(Some(&crate::tls::Material::default()));
+    handshake(&tls).await;
+    assert_eq!(handshake(&tls).await, rustls::HandshakeKind::Full);
+}
+
+#[tokio::test]
 async fn trusted_ca_certificate_may_be_the_server_certificate() {
     let authority = || rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let (server, certificate) = self_signed("127.0.0.1", authority()).await;
