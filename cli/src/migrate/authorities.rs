@@ -24,7 +24,8 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
 
 fn problem(section: &Value) -> Option<String> {
     let path = |field: &str| section[field].as_str().filter(|text| !text.is_empty()).map(PathBuf::from);
-    let (ca_file, ca_path) = (path("CAFile"), path("CAPath")?);
+    let ca_file = path("CAFile");
+    let ca_path = path("CAPath")?;
     let undecided = ca_file.as_ref().map(|ca_file| {
         format!(
             "Lictor trusts the CAs in {} besides those in {}, but Consul ignores ca_path beside ca_file. This command \

@@ -179,7 +179,8 @@ fn compare_acl(theirs: &Value, ours: &Acl, report: &mut Report) {
     if let Some((theirs, ours)) = policy_ttl.and_then(duration::parse_positive).flatten().zip(ours.ttl)
         && theirs < ours
     {
-        let (theirs, ours) = (duration::format(theirs), duration::format(ours));
+        let theirs = duration::format(theirs);
+        let ours = duration::format(ours);
         let why = format!("policies would be cached as long as tokens, for {ours}: set this key to keep {theirs}");
         report.note(KIND, "acl.policy_ttl", why);
     }
@@ -228,7 +229,8 @@ mod tests {
             all.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             all
         };
-        let (enabled, legacy) = ("acl { enabled = true }", r#"acl_datacenter = "dc1""#);
+        let enabled = "acl { enabled = true }";
+        let legacy = r#"acl_datacenter = "dc1""#;
         let problems = [
             (
                 "enable_agent_tls_for_checks",

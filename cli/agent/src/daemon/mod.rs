@@ -131,7 +131,8 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<(ExitRe
     let inherited = Inherited::from_environment();
     let stop_status = stop_status::take_from_environment();
     let (has_auto_ports, ready_file) = (args.ports.is_some(), args.ready_file.clone());
-    let (deprecation, mut inputs) = (args.deprecation(), args.into_inputs(take_secrets()));
+    let deprecation = args.deprecation();
+    let mut inputs = args.into_inputs(take_secrets());
     let mut plan = inputs.plan().inspect_err(|_| {
         if inputs.wants_json_log() {
             json_line::enable();

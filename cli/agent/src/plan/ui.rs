@@ -21,7 +21,8 @@ pub(super) fn content_path(config: &PartialConfig, warnings: &mut Vec<String>) -
 /// Returns whether an entry of `block_endpoints` blocks pages below the UI's additional path.
 pub(super) fn is_blocked_by(config: &PartialConfig, entry: &str) -> bool {
     let Some(path) = content_path(config, &mut Vec::new()) else { return false };
-    let (path, entry) = (path.to_ascii_lowercase(), entry.to_ascii_lowercase());
+    let path = path.to_ascii_lowercase();
+    let entry = entry.to_ascii_lowercase();
     !entry.contains(['?', '#']) && (path.starts_with(&entry) || entry.starts_with(&path))
 }
 

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn newer_spelling_is_named_only_if_it_loses() {
-        let (old, new) = (r#"acl_token = "old""#, r#"acl { tokens { default = "new" } }"#);
+        let old = r#"acl_token = "old""#;
+        let new = r#"acl { tokens { default = "new" } }"#;
         let loses = [("acl.tokens.default".to_owned(), TWO_SPELLINGS)];
         assert_eq!(found(&[("a.hcl", &format!("{old}\n{new}"))]), loses);
         assert_eq!(found(&[("a.hcl", new), ("b.hcl", old)]), loses);

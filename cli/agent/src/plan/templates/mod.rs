@@ -128,7 +128,8 @@ mod tests {
     fn interface_is_an_exact_name_or_else_a_regular_expression() {
         let mut machine = machine();
         for (interface, address) in [("eth10", "10.9.0.1"), ("eth1.5", "10.5.0.1"), ("eth105", "10.6.0.1")] {
-            let (interface, address) = (interface.to_owned(), address.parse().unwrap());
+            let interface = interface.to_owned();
+            let address = address.parse().unwrap();
             machine.push(InterfaceAddress { interface, address, prefix: 20, is_up: true, is_default: false });
         }
         for (call, expected) in [

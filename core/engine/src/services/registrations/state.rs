@@ -119,7 +119,8 @@ impl Registrations {
                 self.refuse_run(now, &check, &error);
                 continue;
             }
-            let (kind, timeout) = (plan.kind.clone(), limits.timeout(plan, self.check_settings));
+            let kind = plan.kind.clone();
+            let timeout = limits.timeout(plan, self.check_settings);
             if let Some(check) = self.registry.check_mut(&check) {
                 check.evidence.run_started = Some(now);
             }
