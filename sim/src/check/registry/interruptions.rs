@@ -10,6 +10,7 @@ use lictor_core::id::{CallId, JobId};
 use lictor_core::io::FileOp;
 use lictor_core::registrations::Registrations;
 use lictor_core::state_file::{FOLDER, UNFINISHED};
+use lictor_core::time::Instant;
 
 use super::SERVICE_NAMES;
 use super::contents::{Contents, Operation};
@@ -35,6 +36,8 @@ struct Host {
     versions: BTreeMap<String, BTreeSet<CheckIds>>,
     /// The last file task that was examined.
     examined: Option<JobId>,
+    /// The last change of a definition that has reached the agent, with the time of its arrival.
+    last_change: Option<(Instant, Operation)>,
 }
 
 /// Returns the ID of each covered service, with the IDs of its checks.
@@ -91,13 +94,32 @@ impl Checker for Interruptions {
         world.agent(host).map_or(Ok(()), |agent| known.check(host, agent.local()))
     }
 
+    /// Covers the changes that reach an agent together after a stall, even if their clients have given up.
+    fn handle_request(&mut self, world: &mut World, host: usize, request: &Request) -> CheckOutcome {
+        use agent::Request::{DeregisterCheck, DeregisterService, RegisterCheck, RegisterService, ReplaceService};
+        let (Request::Agent(request), Some(agent)) = (request, world.agent(host)) else { return Ok(()) };
+        let known = self.hosts.entry(host).or_default();
+        known.record(agent.local());
+
+        if let RegisterService(_)
+        | ReplaceService(_)
+        | DeregisterService { .. }
+        | RegisterCheck(_)
+        | DeregisterCheck { .. } = request
+            && let Some((arrived, earlier)) = known.last_change.replace((world.now(), request.clone().into()))
+            && arrived == world.now()
+        {
+            known.record_after(agent.local(), &earlier);
+            known.record_after(agent.local(), &request.clone().into());
+        }
+        Ok(())
+    }
+
     fn handle_call(&mut self, world: &mut World, id: CallId, open: &OpenCall) -> CheckOutcome {
         let (Some(request), Some(agent)) = (Operation::from_call(open), world.agent(open.host)) else {
             return Ok(());
         };
         let known = self.hosts.entry(open.host).or_default();
-        known.record(agent.local());
-
         let is_companion = |call: &OpenCall| (call.host, call.invoked) == (open.host, open.invoked);
         for (other_id, call) in world.open_calls().filter(|(other, call)| *other != id && is_companion(call)) {
             if let Some(other) = Operation::from_call(call) {
