@@ -523,10 +523,11 @@ impl Agent {
         (self.calls.blocked_len(), self.calls.busy_len())
     }
 
-    /// Returns whether expensive reads or woken queries wait for a later batch, for checkers.
+    /// Returns whether reads wait for a later batch, for checkers. These are expensive reads, and woken queries that a
+    /// backlog of replies or a full batch has deferred.
     #[must_use]
     pub fn has_queued_reads(&self) -> bool {
-        self.calls.has_queued() || self.calls.has_woken()
+        self.calls.has_queued() || self.calls.has_deferred_woken()
     }
 
     /// Returns the number of open calls that the agent itself has made, for checkers.

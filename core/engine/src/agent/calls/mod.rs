@@ -161,6 +161,8 @@ pub(super) struct Calls {
     /// The call that was last taken from `woken`. The search for the next call starts after it, which serves the calls
     /// in round-robin order.
     last_woken: Ticket,
+    /// Whether the last batch evaluated as many woken calls as a batch may.
+    pub(super) is_at_batch_limit: bool,
     /// The time until which woken and queued calls wait, because the driver has a backlog of replies.
     paused_until: Option<Instant>,
     /// The replies produced during the current batch of inputs. The agent publishes the updated view of its state
@@ -520,11 +522,12 @@ impl Calls {
 
     /// Returns whether woken or queued calls remain for another batch.
     pub(super) fn has_more(&self) -> bool {
-        (self.has_woken() || self.has_queued() && self.next_queued().is_some()) && self.paused_until.is_none()
+        (!self.woken.is_empty() || self.has_queued() && self.next_queued().is_some()) && self.paused_until.is_none()
     }
 
-    pub(super) fn has_woken(&self) -> bool {
-        !self.woken.is_empty()
+    /// Returns whether woken calls wait because of a pause, or because the batch was full.
+    pub(super) fn has_deferred_woken(&self) -> bool {
+        !self.woken.is_empty() && (self.paused_until.is_some() || self.is_at_batch_limit)
     }
 
     /// Pauses the woken and queued calls, or resumes them.

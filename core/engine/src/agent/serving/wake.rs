@@ -40,12 +40,14 @@ impl Agent {
             self.advance(ticket);
         }
 
+        self.calls.is_at_batch_limit = false;
         for _ in 0..MAX_WOKEN_PER_BATCH {
             let Some(ticket) = self.calls.pop_woken() else { return };
             if self.may_have_changed(ticket) {
                 self.advance(ticket);
             }
         }
+        self.calls.is_at_batch_limit = true;
     }
 
     /// Returns whether a blocked call's result may have changed since the index that the call specified.
