@@ -93,6 +93,13 @@ pub(crate) fn received(wan: bool, packet: Received) -> Input {
     }
 }
 
+/// Wraps an RPC message from the server `from` in `datacenter` to the agent `US`.
+pub(crate) fn envelope_from(datacenter: &str, from: usize, body: Body) -> Envelope {
+    let Config { id, address, protocol, .. } = server(from);
+    let cluster = wire::cluster_tag(datacenter);
+    Envelope { from: id, to: peer(US), address, cluster, body, knows: protocol, reads: protocol }
+}
+
 impl Cluster {
     /// Starts a single agent.
     pub(crate) fn single(config: &Config, rng: &mut Rng) -> Self {
@@ -150,10 +157,7 @@ impl Cluster {
 
     /// Sends an RPC message from the server `from` in `datacenter` to the agent `US`.
     pub(crate) fn message_from(&mut self, datacenter: &str, from: usize, body: Body) {
-        let Config { id, address, protocol, .. } = server(from);
-        let cluster = wire::cluster_tag(datacenter);
-        let envelope = Envelope { from: id, to: peer(US), address, cluster, body, knows: protocol, reads: protocol };
-        self.tell(US, envelope);
+        self.tell(US, envelope_from(datacenter, from, body));
     }
 
     /// Takes the recorded RPC messages, and returns the forwarded calls with their receivers.

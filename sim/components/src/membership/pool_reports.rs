@@ -9,6 +9,7 @@ use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::io::PoolEvent;
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
+use lictor_core::rpc::{Body, Envelope};
 use uuid::Uuid;
 
 use super::routes;
@@ -125,7 +126,8 @@ pub(super) fn upgrade_blockers(rng: &mut Rng) -> CheckOutcome {
             expected.push((config.name, if is_old { "version 9" } else { "not responding" }));
         }
     }
-    routes::report(&mut cluster, 10, Some((10, 1)));
+    let report = Body::LeaderReply(Some(routes::leader_info(10, 1)));
+    cluster.tell(US, Envelope { knows: Protocol::V9, reads: Protocol::V9, ..peers::envelope_from("dc1", 10, report) });
     let reply = cluster.try_call(US, kv::Request::GetWithTtl { key: "k".into(), read: ReadOptions::default() });
     let is_right = matches!(&reply, Some(Err(Error::NotYet { behind })) if behind.len() == expected.len()
         && behind.iter().zip(&expected).all(|(text, (name, cause))| text.contains(name) && text.contains(cause)));

@@ -43,7 +43,7 @@ fn start(mut config: Config, servers: &[usize], rng: &mut Rng) -> Cluster {
     cluster
 }
 
-fn leader_info(server: usize, term: u64) -> LeaderInfo {
+pub(super) fn leader_info(server: usize, term: u64) -> LeaderInfo {
     LeaderInfo { id: peer(server), address: peers::server(server).address, term: Term(term) }
 }
 
