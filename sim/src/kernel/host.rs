@@ -372,6 +372,8 @@ impl Host {
                 .writes
                 .iter()
                 .filter(|write| write.seq > hit.seq && write.confirmed >= hit.seq)
+                // An activation rewrites the segment's header by itself, and only frames record durable writes.
+                .filter(|write| write.offset + write.bytes.len() as u64 > SEGMENT_HEADER_BYTES)
                 .any(|write| is_there(write, damaged))
     }
 
