@@ -70,6 +70,8 @@ struct Step {
     results: BTreeMap<CheckRunId, CheckResult>,
     cancelled: BTreeSet<CheckRunId>,
     renewed: BTreeSet<String>,
+    /// The services that were critical for too long. A reload in the same step can bring one back, with new checks.
+    reaped: BTreeSet<String>,
 }
 
 impl Step {
@@ -131,8 +133,9 @@ impl Host {
         let mut earlier = std::mem::take(&mut self.checks);
         for check in agent.local().checks() {
             let Some(number) = Spec::number_in(&check.notes) else { continue };
+            let is_kept = !step.reaped.contains(&check.service_id);
             let model = match earlier.get(&check.id).map(|model| model.spec.number) {
-                Some(known) if known == number => earlier.remove(&check.id).expect("it was just found"),
+                Some(known) if known == number && is_kept => earlier.remove(&check.id).expect("it was just found"),
                 known => {
                     let spec = Spec::of(number).under(self.settings);
                     let is_fresh = known.is_none() && check.output.is_empty();
@@ -308,7 +311,9 @@ impl Checker for HealthChecks {
 
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         let Notice::Local(RegistrationEvent::Reaped { service, check }) = notice else { return Ok(()) };
-        let Some(model) = self.hosts.get(&host).and_then(|checks| checks.checks.get(check)) else { return Ok(()) };
+        let checks = self.hosts.entry(host).or_default();
+        checks.step.reaped.insert(service.clone());
+        let Some(model) = checks.checks.get(check) else { return Ok(()) };
         let (config, now) = (&world.hosts[host].config, world.hosts[host].clock.local(world.now()));
         let after = model.deregister_after(config.local.min_deregister_after);
         let critical_for = model.critical_since.map(|since| now.since(since));
