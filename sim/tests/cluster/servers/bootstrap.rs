@@ -2,6 +2,7 @@
 
 use lictor_core::api::agent;
 use lictor_core::api::operator::Autopilot;
+use lictor_core::id::Index;
 use lictor_core::io::{Input, ServerEvent};
 use lictor_core::raft::Configuration;
 use lictor_core::rpc::{Body, BootstrapMessage, Envelope};
@@ -80,6 +81,53 @@ fn clone_with_the_same_name_does_not_change_the_original_node() {
         cluster.wait_for("the copy stops", SECOND * 60, |cluster| !cluster.is_running(9));
         cluster.run(SECOND * 5);
         assert_eq!(cluster.agent(1).store().node("n4"), Some(&original), "seed {seed}");
+    }
+}
+
+/// Restarts all servers, which meet the clone n9 before its original n4. Returns after the election, with n4 still cut off,
+/// and with the index at which its node was created.
+fn elect_leader_that_knows_only_the_clone(seed: u64) -> (Cluster, Option<Index>) {
+    let mut cluster = three_servers(seed);
+    cluster.start(client(4));
+    cluster.join(4, 1);
+    cluster.run(SECOND * 70);
+    let created = node_created(&cluster, "n4");
+    assert!(created.is_some(), "seed {seed}");
+
+    cluster.isolate(4);
+    (1..=3).for_each(|n| cluster.power_off(n));
+    cluster.start_copy(4, 9, "n9");
+    cluster.power_on(1);
+    cluster.wait_for("the clone joins", SECOND * 10, |cluster| cluster.agent(1).gossip().member("n9").is_some());
+    (2..=3).for_each(|n| cluster.power_on(n));
+    let leader = cluster.run_until_leader();
+    assert!(cluster.agent(leader).gossip().member("n9").is_some(), "seed {seed}");
+    (cluster, created)
+}
+
+fn node_created(cluster: &Cluster, name: &str) -> Option<Index> {
+    cluster.agent(cluster.leader().unwrap()).store().node(name).map(|node| node.create_index)
+}
+
+#[test]
+fn leader_that_meets_a_clone_first_keeps_the_node_of_the_original() {
+    for seed in 0..sweep(2, 8) {
+        let (mut cluster, created) = elect_leader_that_knows_only_the_clone(seed);
+        cluster.power_off(9);
+        cluster.run(SECOND / 5);
+        cluster.heal();
+        cluster.run(SECOND * 70);
+        assert_eq!(node_created(&cluster, "n4"), created, "seed {seed}");
+    }
+}
+
+#[test]
+fn former_node_of_an_agent_that_was_renamed_and_moved_goes_soon_after_a_restart() {
+    for seed in 0..sweep(2, 8) {
+        let (mut cluster, _) = elect_leader_that_knows_only_the_clone(seed);
+        cluster.power_off(4);
+        cluster.run(SECOND * 2);
+        assert_eq!(["n4", "n9"].map(|name| node_created(&cluster, name).is_some()), [false, true], "seed {seed}");
     }
 }
 

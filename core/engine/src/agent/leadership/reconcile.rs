@@ -374,10 +374,12 @@ impl Reconcile {
     fn command_for_absent(&mut self, now: Instant, name: &str, cx: ReconcileContext<'_>) -> Option<Command> {
         let ReconcileContext { gossip, store, .. } = cx;
         let is_gone = self.reaped.contains_key(name) && !self.takeovers.awaits_admission(name, cx.holders)
-            || store.node(name).is_some_and(|node| has_foreign_id(node, gossip))
             || self.missing.get(name).is_some_and(|since| now.since(*since) >= MISSING_FOR);
-        if is_gone {
-            return deregister(store, name, None).filter(|_| !has_namesake(name, gossip));
+        if is_gone || store.node(name).is_some_and(|node| has_foreign_id(node, gossip)) {
+            // After a restart, this server may have met a copy first, so the unseen original gets a chance to answer.
+            let unseen = gossip.listed_member(name).filter(|_| !is_gone);
+            let command = deregister(store, name, None).filter(|_| !has_namesake(name, gossip));
+            return command.filter(|_| unseen.is_none_or(|it| self.verdicts.confirm(now, &it.name, Duration::ZERO)));
         }
 
         let Some(unseen) = gossip.listed_member(name) else {
@@ -521,7 +523,7 @@ fn has_namesake(name: &str, gossip: &Gossip) -> bool {
 /// Returns whether a catalog node is missing from the gossip pool while a live member with another name has the same
 /// ID. This can happen in two ways:
 ///
-/// - The node's agent runs on a copy of that member's data directory.
+/// - One of the two agents runs on a copy of the other's data directory.
 /// - The member has been renamed, and the catalog still has the old name.
 fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
     gossip.member(&node.name).is_none() && has_id_of_other_member(node, gossip)
