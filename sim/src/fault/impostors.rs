@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::kernel::CheckOutcome;
-use crate::kernel::fault::IMPOSTOR;
+use crate::kernel::fault::{COPY_PREFIX, IMPOSTOR};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
@@ -74,7 +74,7 @@ impl Fault for Impostor {
         }
         let claim = Message::Alive {
             name: Name::from(&*match self.likeness {
-                Likeness::Id => format!("copy-of-{name}"),
+                Likeness::Id => format!("{COPY_PREFIX}{name}"),
                 Likeness::Name => name.to_uppercase(),
             }),
             incarnation: Incarnation(member.incarnation.0 + self.newer_by),

@@ -14,6 +14,9 @@ use super::{CheckOutcome, World};
 /// The gossip address in forged messages that impersonate a member.
 pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([192, 0, 2, 7], 8301);
 
+/// The start of the name of an impostor that has a member's ID and tags. The member's name follows.
+pub(crate) const COPY_PREFIX: &str = "copy-of-";
+
 /// A fault that can be injected into a simulated cluster.
 pub trait Fault: fmt::Debug + Send + Sync {
     /// Returns the fault's name in [`Stats::faults`](crate::stats::Stats::faults).

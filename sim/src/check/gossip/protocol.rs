@@ -22,6 +22,7 @@ use super::suspicions::Suspicions;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::World;
+use crate::kernel::fault::COPY_PREFIX;
 use crate::require;
 
 /// The number of agents that are observed. The cost of each grows with the size of the pool.
@@ -145,7 +146,10 @@ impl Checker for Protocol {
             notice
         {
             let configured = world.hosts[host].config.gossip.options.reconnect_timeout;
-            let retention = world.fleet.ephemeral.get(member).copied().unwrap_or(configured);
+            // An impostor advertises the timeout of its original.
+            let original = member.strip_prefix(COPY_PREFIX).unwrap_or(member);
+            let ephemeral = world.fleet.ephemeral.iter().find(|(name, _)| name.eq_ignore_ascii_case(original));
+            let retention = ephemeral.map_or(configured, |(_, timeout)| *timeout);
             let may_be_old = u128::from(world.now().as_nanos()) > retention.as_nanos() / 2;
             self.replaced.observe(world);
             let key = member.as_str().into();
