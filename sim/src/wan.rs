@@ -44,6 +44,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a failed call between datacenters can have an effect, through timeouts and cached tokens.
 const AFTERMATH: Duration = Duration::from_secs(10);
 
+/// Returns whether a server's gossip tags have no space for the ID of the datacenter `name`.
+fn has_full_tags(agent: &Agent, config: &Config, name: &str) -> bool {
+    let mut identity = config.identity();
+    if let Some(member) = agent.gossip().member(&config.name) {
+        identity.tags.clone_from(&member.tags);
+    }
+    identity.tags.insert(format!("{DATACENTER_ID_TAG}:{name}"), Uuid::nil().to_string());
+    identity.check().is_err()
+}
+
 impl WanPlan {
     /// Generates a random network between the datacenters. `others` holds the plans of all datacenters except the
     /// first.
@@ -202,13 +212,21 @@ impl Datacenters {
         }
         let Some(of) = self.taken_name.filter(|of| *of < self.worlds.len() && self.newcomer.is_none()) else { return };
         let name = datacenter_name(of);
-        let mut others = self.worlds.iter().enumerate().filter(|(number, _)| *number != of);
-        let is_known = others.all(|(_, world)| {
+        let others = || self.worlds.iter().enumerate().filter(|(number, _)| *number != of);
+        let is_known = others().all(|(_, world)| {
             world.servers().filter(|(_, host)| !host.left_for_good).all(|(_, host)| {
                 host.agent.as_ref().is_some_and(|agent| agent.datacenter_ids().any(|(known, _)| known == name))
             })
         });
         if !is_known {
+            return;
+        }
+        // The backup workload fills the tags on purpose. By a documented limit, an emptied server cannot learn the ID then.
+        let is_full = others()
+            .flat_map(|(_, world)| world.servers())
+            .any(|(_, host)| host.agent.as_ref().is_some_and(|agent| has_full_tags(agent, &host.config, &name)));
+        if is_full {
+            self.taken_name = None;
             return;
         }
         let servers = self.worlds.iter().flat_map(|world| world.servers().map(|(_, host)| &host.config));

@@ -6,7 +6,7 @@
 //!   that ID. From then on, only servers with that ID are accepted. Older releases have no IDs, so a server without an
 //!   ID is also accepted if it was already known under the name.
 //! - A name is **contested** if a server claims it but is not accepted. A server that has lost its disk copies the
-//!   bindings of contested names from the other servers in its LAN pool.
+//!   bindings of contested names from the other servers in its LAN pool, even if it has met the wrong claimant first.
 //! - A name becomes unbound again once none of its servers can return. A server cannot return if it has left, or if it
 //!   is gone and had no disk.
 //! - This datacenter's name is bound to its own ID, and the servers in the LAN pool are always accepted.
@@ -169,6 +169,9 @@ pub(super) struct DatacenterNames {
     /// The names that would be unbound, except that another server in the LAN pool advertises their binding. This server
     /// does not advertise them, or two servers would keep each other's bindings forever.
     copied: BTreeSet<String>,
+    /// The names that this server has bound on its own, before it knew its datacenter's ID. It may have lost its disk, so the
+    /// bindings of the other servers in the LAN pool override these.
+    tentative: BTreeSet<String>,
     /// The datacenter names that are not bound to an ID yet, and that servers claim with different IDs. Each name maps
     /// to the last reported list of those servers, so that the same conflict is not reported twice.
     undecided: BTreeMap<String, String>,
@@ -258,7 +261,7 @@ impl DatacenterNames {
         // A renamed server appears under two names. Sort the live member last so that it wins.
         by_name.values_mut().for_each(|claimants| claimants.sort_by_key(|claimant| claimant.status.is_live()));
         let ours = by_name.remove(cx.config.datacenter.as_str()).unwrap_or_default();
-        self.bind(cx.now, &by_name, &live, lan);
+        self.bind(cx.now, &by_name, &live, (lan, own));
         let mut outsiders: Vec<(&Claimant<'_>, Option<Uuid>)> = Vec::new();
         for (name, claimants) in &by_name {
             if let Some(binding) = self.bound.get(*name) {
@@ -287,10 +290,10 @@ impl DatacenterNames {
         now: Instant,
         by_name: &BTreeMap<&str, Vec<Claimant<'_>>>,
         live: &LiveServers<'_>,
-        lan: &Gossip,
+        (lan, own): (&Gossip, Option<Uuid>),
     ) {
         let counts_missing = now >= self.started + MISSING_AFTER;
-        let unmet = &mut self.unmet;
+        let (unmet, tentative) = (&mut self.unmet, &self.tentative);
         self.bound.retain(|name, binding| {
             for claimant in by_name.get(name.as_str()).into_iter().flatten() {
                 if binding.admits(claimant) {
@@ -298,15 +301,22 @@ impl DatacenterNames {
                     unmet.remove(name);
                 }
             }
-            !binding.is_free(name, live, counts_missing || !unmet.contains(name))
+            let is_overruled =
+                tentative.contains(name) && bound_by_neighbours(lan, name).is_some_and(|id| id != binding.id);
+            !is_overruled && !binding.is_free(name, live, counts_missing || !unmet.contains(name))
         });
+        self.tentative.retain(|name| self.bound.contains_key(name));
 
         self.copied.clear();
         for (name, claimants) in by_name {
             if !self.bound.contains_key(*name)
                 && self.bound.len() < MAX_NAMES
-                && let Some(binding) = Binding::of(claimants, bound_by_neighbours(lan, name))
+                && let told = bound_by_neighbours(lan, name)
+                && let Some(binding) = Binding::of(claimants, told)
             {
+                if told.is_none() && own.is_none() {
+                    self.tentative.insert((*name).to_owned());
+                }
                 if binding.is_free(name, live, true) {
                     self.copied.insert((*name).to_owned());
                 }
@@ -429,9 +439,12 @@ mod tests {
 
     use super::*;
     use crate::config::{Config, Wan};
+    use crate::gossip::message::Message;
+    use crate::gossip::packet::{self, Packer};
     use crate::gossip::{Profile, State};
     use crate::id::Incarnation;
     use crate::io::{Notice, Output};
+    use crate::peers::wire::cluster_tag;
     use crate::rng::Rng;
 
     /// A server that observes the members of other datacenters.
@@ -439,6 +452,7 @@ mod tests {
         cx: Context,
         lan: Gossip,
         names: DatacenterNames,
+        own_id: Option<Uuid>,
     }
 
     impl Observer {
@@ -446,14 +460,14 @@ mod tests {
             let config = config(1, "dc9");
             let lan = super::super::gossip(&config, Rng::seeded(1), Instant::ZERO);
             let names = DatacenterNames::new(Instant::ZERO);
-            Self { cx: Context::new(Arc::new(config), Instant::ZERO), lan, names }
+            Self { cx: Context::new(Arc::new(config), Instant::ZERO), lan, names, own_id: None }
         }
 
         /// Updates the mapping from datacenter names to IDs, based on `members`. Returns the names of the members that
         /// now count as servers of `dc1`.
         fn observe(&mut self, at_s: u64, members: &[Member]) -> Vec<String> {
             self.cx.now = Instant::from_millis(at_s * 1000);
-            self.names.update(&mut self.cx, members.iter(), (&self.lan, None));
+            self.names.update(&mut self.cx, members.iter(), (&self.lan, self.own_id));
             let counted = members.iter().filter(|member| self.names.datacenter_of(member) == Some("dc1"));
             counted.map(|member| member.name.to_string()).collect()
         }
@@ -467,6 +481,18 @@ mod tests {
                 }
             }
             told
+        }
+
+        /// Adds a server to the LAN pool that has bound `dc1` to `id`.
+        fn meet_neighbour(&mut self, id: u128) {
+            let mut tags = config(2, "dc9").identity().tags;
+            tags.insert(taken_name_tag("dc1"), Uuid::from_u128(id).to_string());
+            let address = "10.0.0.2:8301".parse().unwrap();
+            let profile = Profile { address, tags: Arc::new(tags) };
+            let mut packer = Packer::new(cluster_tag(&self.cx.config.gossip.options.pool), packet::MAX_STREAM_BYTES);
+            packer.push(&packet::encode(&Message::Alive { name: "n2".into(), incarnation: Incarnation(1), profile }));
+            self.lan.handle_datagram(self.cx.now, address, &packer.finish());
+            assert!(self.lan.member("n2").is_some());
         }
 
         fn restart(&mut self) {
@@ -547,6 +573,18 @@ mod tests {
         assert!(told.len() == 1 && told[0].contains("n1.dc1") && told[0].contains("n2.dc1"), "{told:?}");
         assert_eq!(observer.observe(2, &[server(1, 7, Alive), server(2, 8, Dead)]), ["n1.dc1"]);
         assert_eq!(observer.observe(3, &both), ["n1.dc1"]);
+    }
+
+    #[test]
+    fn neighbours_override_only_a_binding_from_before_the_server_knew_its_datacenter() {
+        for (own_id, accepted) in [(None, "n1.dc1"), (Some(Uuid::from_u128(9)), "n2.dc1")] {
+            let mut observer = Observer { own_id, ..Observer::new() };
+            let both = [server(1, 7, Alive), server(2, 8, Alive)];
+            assert_eq!(observer.observe(0, &both[1..]), ["n2.dc1"]);
+            observer.own_id = Some(Uuid::from_u128(9));
+            observer.meet_neighbour(7);
+            assert_eq!(observer.observe(1, &both), [accepted]);
+        }
     }
 
     #[test]
