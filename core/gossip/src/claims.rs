@@ -36,6 +36,11 @@ impl Gossip {
         self.expects_earlier_run = true;
     }
 
+    /// Returns whether the local member has refuted a claim that it leaves or has left, since the last call.
+    pub fn take_refuted_leave(&mut self) -> bool {
+        std::mem::take(&mut self.has_refuted_leave)
+    }
+
     /// Handles a claim about a member. For a suspect or dead claim, `from` is the member that makes the accusation.
     pub(super) fn handle_claim(&mut self, name: &Name, claim: &Claim, from: &Name) {
         if claim.profile.as_ref().is_some_and(|profile| self.allowlist.rejects(self.now, profile.address)) {
@@ -312,6 +317,7 @@ impl Gossip {
         let incarnation = us.incarnation.max(claim.incarnation).next();
         let tags = us.tags.clone();
         self.set_own_state(incarnation, State::Alive, tags);
+        self.has_refuted_leave |= claim.state == State::Left;
         if accused {
             // Another member got no reply from this one, so this member may be slow (Lifeguard).
             self.health.worsen(1);
@@ -388,6 +394,7 @@ impl Gossip {
         let holds = intent.incarnation >= us.incarnation && us.intent().is_none_or(|known| known < intent);
         if self.phase == Phase::Active && intent.kind.is_leave() && holds {
             self.broadcast_intent(IntentKind::Stay);
+            self.has_refuted_leave = true;
         }
     }
 

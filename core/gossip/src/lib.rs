@@ -321,6 +321,8 @@ pub struct Gossip {
     first_contact: Option<Instant>,
     /// Whether the first accusations are taken to concern an earlier run.
     expects_earlier_run: bool,
+    /// Whether the local member has refuted a leave since the last call of `take_refuted_leave`.
+    has_refuted_leave: bool,
     /// The senders of rejected packets, each with the reason for the rejection.
     refused_sources: BTreeSet<(IpAddr, Malformed)>,
     /// The pool-wide keyring operations in progress. The key is the sequence number of an operation's current step.
@@ -391,6 +393,7 @@ impl Gossip {
             newcomers: Newcomers::default(),
             first_contact: None,
             expects_earlier_run: false,
+            has_refuted_leave: false,
             refused_sources: BTreeSet::new(),
             key_queries: BTreeMap::new(),
             keyring_state: KeyringState::default(),

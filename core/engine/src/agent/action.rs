@@ -43,7 +43,7 @@ pub(super) enum Action {
     LeaveBegun,
     /// Removes an ephemeral agent, whose failure this leader has confirmed, from all member lists.
     Prune(Name),
-    /// Reports that this ephemeral agent is back in the pool, and that its node may have been removed.
+    /// Reports that this agent is back in the pool, and that its node may have been removed.
     Readmitted,
     /// Acknowledges to the leader that all snapshot chunks before `next` are durable.
     AcknowledgeChunks { leader: PeerId, transfer: u64, next: u32, missing: Option<u32> },

@@ -44,7 +44,8 @@ impl Agent {
                 Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),
                 Action::MemberReaped(member) => self.leadership.note_member(&self.cx, &member, true),
                 Action::RemoteServersLost(gone) => self.reroute(|attempt| gone.contains(&attempt.to)),
-                Action::LogReplaced | Action::Readmitted => self.services.registrations.handle_restore(self.cx.now),
+                Action::LogReplaced => self.services.registrations.handle_restore(self.cx.now),
+                Action::Readmitted => self.services.registrations.handle_readmission(self.cx.now),
                 Action::Deliver(event) => self.deliver_event(event),
                 Action::Bootstrap(configuration, log) => self.begin_founding(configuration, log),
                 Action::TransferLeadership | Action::TransferLeadershipTo(_) if self.raft.is_transferring() => {}

@@ -4,6 +4,7 @@ mod agent;
 mod guarded;
 mod hidden;
 mod permissions;
+mod repairs;
 mod reports;
 mod restarts;
 mod tokens;

@@ -471,7 +471,8 @@ fn service_is_synced_with_its_own_token_or_the_agent_token() {
     let names_rule =
         |error: &&Error| matches!(error, Error::Lacks { rule, .. } if rule.starts_with(r#"service "other""#));
     assert!(refused.iter().any(names_rule) && refused.contains(&&Error::UnknownToken), "{refused:?}");
-    assert!(refused.len() <= 5 * usize::from(minutes), "it is not tried all the time: {}", refused.len());
+    // The agent repeats its first comparison, and tries both services once more then.
+    assert!(refused.len() <= 2 + 5 * usize::from(minutes), "it is not tried all the time: {}", refused.len());
 
     // The tokens of registrations survive a restart.
     set(&mut cluster, "app", r#"service "" { policy = "read" }"#);

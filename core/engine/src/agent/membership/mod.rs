@@ -347,6 +347,9 @@ impl Membership {
             }
         }
         self.report_outsiders(cx);
+        if self.gossip.take_refuted_leave() {
+            cx.act(Action::Readmitted);
+        }
         self.detect_readmission(cx);
         self.send_packets(cx);
     }

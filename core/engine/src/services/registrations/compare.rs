@@ -334,6 +334,11 @@ impl Registrations {
         self.compare_services(&services);
         self.compare_checks(&checks);
         self.find_displaced(refused, &services, &checks);
+        // The previous process may have left a moment ago, and a restarted agent does not always have to refute that.
+        let has_registrations = !(self.registry.services().is_empty() && self.registry.checks().is_empty());
+        if self.sync.comparisons == 0 && node.is_some() && has_registrations {
+            self.sync.handle_readmission(now, &mut self.rng);
+        }
         if self.sync.finish_comparison(now, self.options.sync_interval, &mut self.rng) {
             self.notify(RegistrationEvent::ServersReachable);
         }

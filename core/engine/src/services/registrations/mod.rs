@@ -319,6 +319,11 @@ impl Registrations {
         self.sync.compare_soon(now, &mut self.rng);
     }
 
+    /// Schedules a comparison with the catalog, because this agent has returned to the gossip pool.
+    pub(crate) fn handle_readmission(&mut self, now: Instant) {
+        self.sync.handle_readmission(now, &mut self.rng);
+    }
+
     /// Handles a change of the agent's tokens.
     pub fn handle_new_token(&mut self, now: Instant) {
         self.sync.handle_new_token(now);

@@ -33,8 +33,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The maximum random delay before the agent syncs with the catalog once the cluster has a leader again (Consul's
 /// `syncStaggerIntv`).
 const MAX_STAGGER: Duration = Duration::from_secs(2);
-/// The minimum interval between full comparisons with the catalog. It applies when a rejected write makes the agent
-/// compare ahead of schedule.
+/// The minimum interval between full comparisons with the catalog. It applies when the outcome of a write, or a return to
+/// the gossip pool, makes the agent compare ahead of schedule.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 /// The minimum delay between a failure and the retry that a check result triggers.
 const RESULT_PAUSE: Duration = Duration::from_secs(2);
@@ -176,8 +176,10 @@ pub(super) struct Sync {
     earliest_retry: Option<Instant>,
     /// Whether a new leader became known while requests were pending. Their failure says nothing about that leader.
     predates_leader: bool,
-    /// The number of comparisons that this process has finished, up to 255.
-    comparisons: u8,
+    /// The number of comparisons that this process has finished, up to 255. A repeat of the first one does not count.
+    pub(super) comparisons: u8,
+    /// Whether the latest comparison began because of `repeat_at`.
+    is_repeating: bool,
     /// The term of the last known leader.
     leader_term: Option<Term>,
     /// Whether the current failure has already been reported.
@@ -189,6 +191,8 @@ pub(super) struct Sync {
     /// together.
     pub(super) splits_checks: bool,
     next_comparison: Instant,
+    /// The time at which another comparison must begin, even if an earlier one has just succeeded.
+    repeat_at: Option<Instant>,
     pub(super) revision: u64,
     number: u64,
     cluster: usize,
@@ -215,11 +219,13 @@ impl Sync {
             earliest_retry: None,
             predates_leader: false,
             comparisons: 0,
+            is_repeating: false,
             leader_term: None,
             unreachable_reported: false,
             refused: (false, false),
             splits_checks: false,
             next_comparison: now,
+            repeat_at: None,
             revision: 0,
             number: 0,
             cluster: 1,
@@ -431,6 +437,7 @@ impl Sync {
             }
             let numbers = [self.number + 1, self.number + 2];
             self.number += 2;
+            self.is_repeating = self.repeat_at.take_if(|at| *at <= now).is_some();
             self.comparison = Some(Comparison { numbers, since: now, ..Comparison::default() });
             return SyncAction::Read(numbers);
         }
@@ -536,6 +543,10 @@ impl Sync {
                     .filter(|(_, deregistered)| deregistered.service == *id)
                     .map(|(item, _)| item.clone())
                     .collect();
+                // The row of an unconfirmed check may still belong to another service.
+                if its_checks.iter().any(|item| self.deregistered[item].uses_own_token) {
+                    self.compare_after_pause(now);
+                }
                 its_checks.iter().for_each(|item| self.settle(item));
             }
         }
@@ -604,7 +615,7 @@ impl Sync {
         // restored a snapshot.
         let may_be_stale = is_denial(error) || *error == Error::MissingServiceRegistration;
         if is_new && may_be_stale {
-            self.next_comparison = self.next_comparison.min(now.max(self.last_comparison + RECHECK_PAUSE));
+            self.compare_after_pause(now);
         }
         self.refused.0 = true;
         if !self.refused.1 {
@@ -639,11 +650,14 @@ impl Sync {
     /// syncing has recovered from a failure.
     pub(super) fn finish_comparison(&mut self, now: Instant, interval: Duration, rng: &mut Rng) -> bool {
         let interval = self.scaled(interval);
-        self.next_comparison = now + interval + rng.duration(Duration::ZERO, interval);
+        let periodic = now + interval + rng.duration(Duration::ZERO, interval);
+        self.next_comparison = self.repeat_at.map_or(periodic, |at| at.min(periodic));
         self.is_consistent = true;
         self.earliest_retry = None;
         self.last_comparison = now;
-        self.comparisons = self.comparisons.saturating_add(1);
+        if !self.is_repeating || self.comparisons == 0 {
+            self.comparisons = self.comparisons.saturating_add(1);
+        }
         self.read_refusal = None;
         self.refused = (false, self.refused.0);
         self.splits_checks = false;
@@ -681,6 +695,17 @@ impl Sync {
         let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
         self.comparison = None;
         self.next_comparison = self.next_comparison.min(soon);
+    }
+
+    fn compare_after_pause(&mut self, now: Instant) {
+        self.compare_now(now.max(self.last_comparison + RECHECK_PAUSE));
+    }
+
+    /// Schedules a comparison for when the leader has heard of this agent's return. Until then, it may still remove the node.
+    pub(super) fn handle_readmission(&mut self, now: Instant, rng: &mut Rng) {
+        let at = now + rng.duration(RECHECK_PAUSE, self.scaled(MAX_STAGGER));
+        self.repeat_at = Some(at);
+        self.compare_now(at);
     }
 
     /// Schedules an immediate comparison of the local registrations with the catalog. The new token may allow writes
