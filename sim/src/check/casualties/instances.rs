@@ -27,6 +27,9 @@ const RETURNS: &str = "casualty/service-returns";
 /// The time in which a write fails, and the agent repeats it.
 const RETRIES_WITHIN: Duration = Duration::from_secs(45);
 
+/// The time in which a voter notices that its disk has space again. Until then, the leader may refuse writes.
+const FINDS_SPACE_WITHIN: Duration = Duration::from_secs(2);
+
 /// The warning about an agent that cannot update the catalog.
 const WARNING: &str = "catalog-sync";
 
@@ -95,9 +98,12 @@ impl Reporter {
             self.disturbed = now;
         }
 
+        let was_full =
+            |voter: &usize| world.is_host_disturbed(*voter, &[Cause::FullDisk], previous - FINDS_SPACE_WITHIN);
         // A client agent may first try a server outside the quorum.
         let may_fail = self.disturbed == now
             || is_client && quorum.voters.len() < world.plan.servers()
+            || quorum.voters.iter().any(was_full)
             || sample.leader.raft().is_transferring()
             || world.plan.has_access_control() && !has_agent_token(world, host);
         if may_fail {
