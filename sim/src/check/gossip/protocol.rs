@@ -146,7 +146,7 @@ impl Checker for Protocol {
             notice
         {
             let configured = world.hosts[host].config.gossip.options.reconnect_timeout;
-            // An impostor advertises the timeout of its original.
+            // An impostor advertises the ID and the timeout of its original.
             let original = member.strip_prefix(COPY_PREFIX).unwrap_or(member);
             let ephemeral = world.fleet.ephemeral.iter().find(|(name, _)| name.eq_ignore_ascii_case(original));
             let retention = ephemeral.map_or(configured, |(_, timeout)| *timeout);
@@ -154,7 +154,7 @@ impl Checker for Protocol {
             self.replaced.observe(world);
             let key = member.as_str().into();
             require!(
-                self.departed.contains(&key) || self.replaced.contains(&key) || may_be_old,
+                self.departed.contains(&key) || self.replaced.contains(&original.into()) || may_be_old,
                 "gossip/left-on-request",
                 [Host(host), Subject::name(member)],
                 "{} reports \"{event}\", but nobody asked or forced that member to leave, or replaced it",

@@ -419,8 +419,14 @@ impl Registrations {
             note_comparison(&mut self.sync, Item::Check(id.clone()), same);
         }
         for (id, in_catalog) in catalog_state {
+            let item = Item::Check((*id).to_owned());
+            let registered = self.registry.check(id).map(|check| &check.entry.service_id);
+            let owner = registered.or_else(|| self.sync.deregistered(&item).map(|it| &it.service));
+            if owner.is_some_and(|owner| !is_same_id(owner, &in_catalog.service_id)) {
+                self.sync.moved.insert(item.clone());
+            }
             if !is_same_id(id, SERF_CHECK_ID) && self.registry.check(id).is_none() {
-                mark_unknown(&mut self.sync, Item::Check((*id).to_owned()), &in_catalog.service_id);
+                mark_unknown(&mut self.sync, item, &in_catalog.service_id);
             }
         }
     }

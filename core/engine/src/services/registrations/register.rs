@@ -295,6 +295,14 @@ impl Registrations {
         if check.deregister_after.is_some() && !self.schedule.is_set(&Due::Reap) {
             self.schedule.set(Due::Reap, now + self.options.reap_interval);
         }
+        let item = Item::Check(id.clone());
+        let former = old
+            .as_ref()
+            .map(|old| &old.entry.service_id)
+            .or_else(|| self.sync.deregistered(&item).map(|it| &it.service));
+        if former.is_some_and(|former| !is_same_id(former, &check.entry.service_id)) {
+            self.sync.moved.insert(item);
+        }
         self.registry.put_check(check);
         self.are_aliases_stale = true;
         self.schedule.clear(&Due::Output(id.clone()));

@@ -149,6 +149,8 @@ pub(super) struct Sync {
     /// The items that may be out of date in the catalog, each with the revision of its last change.
     dirty: BTreeMap<Item, u64>,
     deregistered: BTreeMap<Item, Deregistered>,
+    /// The checks that have moved to another service, and whose rows may still belong to the former one.
+    pub(super) moved: BTreeSet<Item>,
     node: NodeRow,
     /// The services and checks whose last catalog write was rejected. An item leaves this map when the item changes, or
     /// when the catalog turns out to match it. A check that uses reports stays until its own write succeeds.
@@ -203,6 +205,7 @@ impl Sync {
         Self {
             dirty: BTreeMap::new(),
             deregistered: BTreeMap::new(),
+            moved: BTreeSet::new(),
             node: NodeRow::Differs,
             refusals: BTreeMap::new(),
             written: BTreeSet::new(),
@@ -262,6 +265,7 @@ impl Sync {
         if self.deregistered.len() >= MAX_DEREGISTERED && !self.deregistered.contains_key(&item) {
             // The next comparison will find the item in the catalog and remove it.
             self.dirty.remove(&item);
+            self.moved.remove(&item);
             return;
         }
         self.revision += 1;
@@ -350,6 +354,7 @@ impl Sync {
     pub(super) fn settle(&mut self, item: &Item) {
         self.dirty.remove(item);
         self.deregistered.remove(item);
+        self.moved.remove(item);
         self.refusals.remove(item);
         self.cancel_report(item);
         self.waits.confirm(item, self.revision);
@@ -543,8 +548,7 @@ impl Sync {
                     .filter(|(_, deregistered)| deregistered.service == *id)
                     .map(|(item, _)| item.clone())
                     .collect();
-                // The row of an unconfirmed check may still belong to another service.
-                if its_checks.iter().any(|item| self.deregistered[item].uses_own_token) {
+                if its_checks.iter().any(|item| self.moved.contains(item)) {
                     self.compare_after_pause(now);
                 }
                 its_checks.iter().for_each(|item| self.settle(item));
