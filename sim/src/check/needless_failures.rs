@@ -6,10 +6,12 @@
 use lictor_core::api::{Error, Request};
 use lictor_core::id::CallId;
 
+use super::events::filters::WRITE_RETRY;
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::routine::FullDisks;
 use crate::kernel::{Answer, OpenCall, World};
+use crate::tally::exempts;
 use crate::violation;
 
 /// A checker for the errors returned to clients.
@@ -38,6 +40,12 @@ impl Checker for NeedlessFailures {
             }
             "the only fault is full disks"
         } else if world.is_calm_since(call.invoked) && world.is_caught_up() {
+            // A voter that had no space for a snapshot accepts the next one only after a pause.
+            let mut refusals = world.servers().filter_map(|(_, host)| host.task_refused_at);
+            if names_the_disks && exempts("calls/no-needless-error", refusals.any(|at| call.invoked < at + WRITE_RETRY))
+            {
+                return Ok(());
+            }
             "the cluster is in a fault-free period"
         } else {
             return Ok(());

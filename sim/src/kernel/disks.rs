@@ -173,6 +173,7 @@ impl World {
             if outcome == JobOutcome::NoRoom {
                 self.stats.jobs_without_room += 1;
                 target.refused_tasks += 1;
+                target.task_refused_at = Some(self.now);
             }
             log_event!(self, Kind::Detail, "{} has completed file task {id}: {outcome:?}", name(host));
             let learned = self.hosts[host].runs_at(self.now);
