@@ -72,6 +72,13 @@ impl Membership {
         self.forced = Some((term, Arc::new(configuration)));
     }
 
+    /// Forces the latest configuration in case its entry is truncated. Until then, that entry stays in effect.
+    pub(crate) fn pin(&mut self) {
+        if let Some(Logged { term, configuration, .. }) = self.history.last() {
+            self.force(Configuration::clone(configuration), Term(term.0.saturating_sub(1)));
+        }
+    }
+
     /// Returns whether `id` is a voter, or is a former voter whose removal is not committed yet.
     ///
     /// Such a former voter must be able to lead. If only its log has the removal entry, the other servers may be unable
@@ -182,6 +189,19 @@ mod tests {
         assert_eq!(membership.forced(), None);
         membership.truncated(Index(10));
         assert!(membership.forced().is_some());
+    }
+
+    #[test]
+    fn pinned_configuration_outlives_its_entry_but_not_later_changes() {
+        let mut membership = Membership::default();
+        membership.appended(&entry(1, 1, &[1, 2, 3, 4, 5]));
+        membership.appended(&entry(9, 4, &[1, 2]));
+        membership.pin();
+        assert_eq!(membership.forced(), None);
+        membership.appended(&entry(10, 4, &[1, 2, 6]));
+        assert_eq!(**membership.latest(), members(&[1, 2, 6]));
+        membership.truncated(Index(9));
+        assert_eq!(membership.forced().map(|forced| &**forced), Some(&members(&[1, 2])));
     }
 
     #[test]

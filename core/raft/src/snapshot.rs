@@ -273,4 +273,10 @@ impl Raft {
     pub fn forced_members(&self) -> Option<&Arc<Configuration>> {
         self.membership.forced()
     }
+
+    /// Keeps the latest configuration in effect even if its entry is truncated. Call this right after the start if an
+    /// operator has forced that configuration, and its entry may be uncommitted.
+    pub fn pin_members(&mut self) {
+        self.membership.pin();
+    }
 }

@@ -213,6 +213,7 @@ impl Agent {
         let storage = Storage::new(&config, &recovered);
         let initial = recovered.take_bootstrap();
         let was_empty = recovered.is_empty();
+        let is_forcing_logged = recovered.is_forcing_logged();
         let (snapshot, store) = match recovered.snapshot {
             Some(snapshot) => (Some(snapshot.meta), snapshot.store),
             None => (None, Store::default()),
@@ -223,9 +224,12 @@ impl Agent {
             entries: recovered.log.entries,
             last_seq: storage.last_seq(),
             bootstrap: config.bootstrap.clone().filter(|_| config.server && initial.is_none()),
-            forced: recovered.forced,
+            forced: recovered.forced.filter(|_| !is_forcing_logged),
         };
-        let raft = Raft::new(config.id, config.raft.clone(), Rng::seeded(rng.u64()), start, now);
+        let mut raft = Raft::new(config.id, config.raft.clone(), Rng::seeded(rng.u64()), start, now);
+        if is_forcing_logged {
+            raft.pin_members();
+        }
         let config = Arc::new(config);
         let gossip = membership::gossip(&config, Rng::seeded(rng.u64()), now);
         let services = Services::new(&config, &recovered.files, Rng::seeded(rng.u64()), now);

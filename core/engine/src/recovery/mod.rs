@@ -57,7 +57,7 @@ use crate::config::Config;
 use crate::disk::file::{FileName, FileOp};
 use crate::disk::state_file::{self, FOLDER};
 use crate::disk::wal;
-use crate::id::{PeerId, WriteSeq};
+use crate::id::{Index, PeerId, WriteSeq};
 use crate::identity::{LOG_ID_FILE, LogIdFile};
 use crate::peers::keyring;
 use crate::protocol::Protocol;
@@ -121,7 +121,7 @@ pub struct Recovered {
     /// loss leaves only a prefix of this list applied.
     pub repairs: Vec<FileOp>,
     /// The raft configuration that the operator has forced through the [`PEERS`] file. The file must be removed once
-    /// this configuration is committed. `None` if nothing is forced, or if the log already contains the configuration.
+    /// this configuration is committed. `None` if nothing is forced, or if the log has already committed the configuration.
     pub forced: Option<Configuration>,
     /// The contents of the agent's [state files](crate::state_file) and [keyrings](crate::keyring), by file name.
     pub files: BTreeMap<FileName, Bytes>,
@@ -227,6 +227,19 @@ impl Recovered {
     pub fn configuration(&self) -> Option<&Configuration> {
         latest_members(&self.log, self.snapshot.as_ref())
     }
+
+    /// Returns whether the forced configuration is the latest one in the log, but another leader may still truncate it.
+    pub(crate) fn is_forcing_logged(&self) -> bool {
+        self.forced.as_ref().is_some_and(|forced| self.truncatable_members() == Some(forced))
+    }
+
+    /// Returns the latest configuration if another leader may truncate its entry.
+    fn truncatable_members(&self) -> Option<&Configuration> {
+        // Every log of a cluster has the same first entry.
+        let settled = self.log.hard_state.commit.max(Index(1));
+        let open = self.log.entries.iter().filter(|entry| entry.index > settled);
+        last_configuration(open).filter(|members| members.voter_count() > 1)
+    }
 }
 
 /// Returns the newest protocol version that the commands in `entries` require or activate.
@@ -250,11 +263,14 @@ fn needed_by_command(bytes: &[u8]) -> Protocol {
 }
 
 fn latest_members<'a>(log: &'a wal::Recovered, snapshot: Option<&'a Snapshot>) -> Option<&'a Configuration> {
-    let in_log = log.entries.iter().rev().find_map(|entry| match &entry.payload {
+    last_configuration(log.entries.iter()).or_else(|| snapshot.map(|snapshot| &snapshot.meta.configuration))
+}
+
+fn last_configuration<'a>(entries: impl DoubleEndedIterator<Item = &'a Entry>) -> Option<&'a Configuration> {
+    entries.rev().find_map(|entry| match &entry.payload {
         Payload::Configuration(configuration) => Some(configuration),
         _ => None,
-    });
-    in_log.or_else(|| snapshot.map(|snapshot| &snapshot.meta.configuration))
+    })
 }
 
 /// Reads a server's files and decides how to repair them.

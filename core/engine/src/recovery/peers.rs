@@ -65,20 +65,21 @@ pub(super) fn ignore(text: &[u8], recovered: &mut Recovered) -> Result<(), Strin
 }
 
 /// Parses the contents of `peers.json`, and stores the listed servers in `recovered` as the forced raft configuration.
-/// If the configuration already matches, only schedules the file's removal.
+/// If that configuration is already committed, only schedules the file's removal.
 pub(super) fn force(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     let known = recovered.configuration().cloned().unwrap_or_default();
     let members = parse(text, &known)?;
     let list = describe(&members);
-    if members == known {
+    if members == known && recovered.truncatable_members().is_none() {
         let line = format!("{PEERS}: the cluster's members are already {list}; removing the file");
         recovered.warnings.push(line);
         recovered.repairs.extend(remove(vec![PEERS.to_owned()]));
         return Ok(());
     }
     let before = if known.servers.is_empty() { "none".to_owned() } else { describe(&known) };
+    let change = if members == known { format!("already {list}") } else { format!("now {list}, instead of {before}") };
     recovered.warnings.push(format!(
-        "{PEERS}: the cluster's members are now {list}, instead of {before}. The file is removed once the new \
+        "{PEERS}: the cluster's members are {change}. The file is removed once the new \
          membership is committed"
     ));
     recovered.forced = Some(members);

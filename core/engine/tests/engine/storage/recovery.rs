@@ -66,6 +66,10 @@ impl Server {
     }
 
     fn append(&mut self, payload: Payload) {
+        self.append_with_commit(payload, self.last.index.next());
+    }
+
+    fn append_with_commit(&mut self, payload: Payload, commit: Index) {
         let index = self.last.index.next();
         match &payload {
             Payload::Command(bytes) => drop(self.store.apply(index, Command::decode(bytes, Protocol::NEWEST).unwrap())),
@@ -73,7 +77,7 @@ impl Server {
         }
         self.last = Position { index, term: Term(1) };
         let entry = Entry { index, term: Term(1), payload };
-        let hard_state = HardState { term: Term(1), vote: None, commit: index };
+        let hard_state = HardState { term: Term(1), vote: None, commit };
         let write = self.writer.write(self.writer.last_seq(), Some(hard_state), None, &[entry]);
         self.disk.apply_log_ops(&write.ops);
     }
@@ -311,6 +315,19 @@ fn peers_file_is_removed_once_applied() {
     assert_eq!((done.forced.as_ref(), done.configuration()), (None, Some(&cluster(1))));
     server.disk.put(PEERS, r#"["10.1.0.2:8300"]"#);
     assert!(server.disk.refusal().contains("no server is known at 10.1.0.2:8300"));
+}
+
+#[test]
+fn peers_file_stays_while_another_leader_may_truncate_its_members() {
+    for (servers, list) in [(1, r#"["10.1.0.1:8300"]"#), (2, r#"["10.1.0.1:8300", "10.1.0.2:8300"]"#)] {
+        let mut server = long_lived();
+        server.append_with_commit(Payload::Configuration(cluster(servers)), server.last.index);
+        server.disk.put(PEERS, list);
+        let recovered = server.disk.recover().unwrap();
+        let stays = servers > 1;
+        assert_eq!(recovered.forced, stays.then(|| cluster(servers)));
+        assert_eq!(recovered.repairs.iter().all(|op| op.file() != PEERS), stays);
+    }
 }
 
 #[test]
