@@ -5,6 +5,7 @@ use lictor_core::identity::NotReady;
 use lictor_core::io::Notice;
 use lictor_core::wal;
 use lictor_sim::Cluster;
+use lictor_sim::cluster::client;
 
 use crate::support::{ClusterExt as _, SECOND, get, value};
 
@@ -99,6 +100,25 @@ fn leader_accepts_writes_after_its_disk_was_full_in_a_new_segment() {
     cluster.fill_disk(1, false);
     cluster.run(SECOND * 2);
     assert_eq!(cluster.put("fourth", &"d".repeat(MEDIUM_BYTES)), Ok(()));
+}
+
+#[test]
+fn leader_reports_a_failure_as_soon_as_its_disk_has_space() {
+    // The leader also repeats a rejected correction every five seconds, which at least one of these delays misses.
+    for delay in [SECOND, SECOND * 3] {
+        let mut cluster = servers_with_small_segments(1);
+        cluster.start(client(6));
+        cluster.join(6, 1);
+        cluster.run(SECOND * 5);
+        run_out_of_space_in_new_segment(&mut cluster, 1);
+        while cluster.put("filler", "").is_ok() {}
+        cluster.kill(6);
+        cluster.run(SECOND * 30 + delay);
+        assert_eq!(cluster.catalog()["n6"].0, "passing");
+
+        cluster.fill_disk(1, false);
+        cluster.wait_for("the node fails", SECOND * 5 / 4, |cluster| cluster.catalog()["n6"].0 == "critical");
+    }
 }
 
 /// Writes until the followers' disks are full, or only one of them. Then restarts the leader and a full follower without

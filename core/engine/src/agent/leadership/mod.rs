@@ -172,8 +172,13 @@ impl Leadership {
         pool: &PoolView,
         is_disk_full: bool,
     ) {
-        let Some(LeaderTasks { commits, .. }) = &mut self.tasks else { return };
+        let Some(LeaderTasks { commits, reconcile, .. }) = &mut self.tasks else { return };
+        let was_failing = commits.failure().is_some();
         commits.observe(cx.now, &cx.config, raft, pool, is_disk_full);
+        if was_failing && commits.failure().is_none() {
+            // Corrections were rejected in the meantime, like all writes.
+            reconcile.recheck_at(cx.now);
+        }
         // In a single-server cluster, the storage layer already reports a full disk and its recovery.
         let lacks_space = is_disk_full || matches!(commits.failure(), Some(CommitFailure::NoSpace(_)));
         if lacks_space && raft.members.voter_count() <= 1 {

@@ -182,7 +182,12 @@ impl Reconcile {
 
     /// Brings the next full pass forward.
     pub(super) fn recheck_soon(&mut self, now: Instant) {
-        self.next_full = self.next_full.min(now + SOON);
+        self.recheck_at(now + SOON);
+    }
+
+    /// Starts the next full pass no later than at `at`.
+    pub(super) fn recheck_at(&mut self, at: Instant) {
+        self.next_full = self.next_full.min(at);
     }
 
     /// Records that raft has rejected the membership change for the server `name` with a non-transient error.
