@@ -119,9 +119,9 @@ impl<'a> Window<'a> {
         self.including_gossip_delay().has_been(|it| it.has_agent_before_v9)
     }
 
-    /// Returns whether the reply may have passed through an agent whose protocol lacks the gRPC fields of a check's
-    /// definition.
-    pub(crate) fn may_lack_grpc(&self) -> bool {
+    /// Returns whether the reply may have passed through an agent whose protocol lacks filters, and the gRPC fields of a
+    /// check's definition.
+    pub(crate) fn may_pass_agent_before_v10(&self) -> bool {
         self.including_gossip_delay().has_been(|it| it.has_agent_before_v10)
     }
 

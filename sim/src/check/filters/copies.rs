@@ -85,8 +85,9 @@ impl Checker for Copies {
             rows_of(unwrapped(response)).map(|(rows, _)| if is_sorted_by_node { rows } else { normalized(rows) });
         let expected = |state: &State| readable(world, call, state, &state.acl);
         let is_hidden = || shown.as_ref().is_some_and(Vec::is_empty) && window.may_hide();
-        let lacks_only_grpc =
-            || window.may_lack_grpc() && states.iter().any(|state| expected(state).map(without_grpc) == shown);
+        let lacks_only_grpc = || {
+            window.may_pass_agent_before_v10() && states.iter().any(|state| expected(state).map(without_grpc) == shown)
+        };
         require!(
             states.iter().any(|state| expected(state) == shown)
                 || exempts("copies/read-is-current", is_hidden() || window.may_lack_fields() || lacks_only_grpc()),

@@ -93,6 +93,20 @@ fn is_current(world: &World, call: &OpenCall, index: Index) -> bool {
     })
 }
 
+/// Returns the plain request for a list of services if an old agent has lost its filter. Protocols before 10 cannot
+/// forward a filter, and only a server can apply it to this list.
+fn without_lost_filter<'a>(
+    window: Window<'_>,
+    request: &'a Request,
+    response: &Response,
+    index: Index,
+) -> Option<&'a Request> {
+    let is_lost = matches!(unwrapped(response), Response::ServiceNames(_))
+        && window.may_pass_agent_before_v10()
+        && !is_result(&window.state_at(index), request, response);
+    exempts("filter/exact-result", is_lost).then(|| request.unwrapped())
+}
+
 fn check_result(
     window: Window<'_>,
     request: &Request,
@@ -112,7 +126,7 @@ fn check_result(
     let lacks_fields = || (may_have_newer_tags || window.may_lack_fields()) && (is_filtered_checks || has_same_nodes());
     let is_exempt = |rule| exempts(rule, rows.is_empty() && window.may_hide() || lacks_fields());
     let lacks_only_grpc = |state: &State| {
-        window.may_lack_grpc()
+        window.may_pass_agent_before_v10()
             && result(state, request).is_some_and(|all| normalized(without_grpc(all)) == normalized(rows.to_vec()))
     };
     require!(
@@ -223,7 +237,9 @@ impl Checker for Filters {
             return Ok(());
         }
         let Some((rows, meta)) = rows_of(unwrapped(response)) else { return Ok(()) };
-        check_result(Window::of(world, call), request, response, &rows, meta)?;
+        let window = Window::of(world, call);
+        let unfiltered = without_lost_filter(window, request, response, meta.index);
+        check_result(window, unfiltered.unwrap_or(request), response, &rows, meta)?;
         check_wake(world, call, meta.index, blocked.is_some_and(|blocked| blocked.was_current == Some(true)))
     }
 
