@@ -41,7 +41,7 @@ impl Checker for NeedlessFailures {
             "the only fault is full disks"
         } else if world.is_calm_since(call.invoked) && world.is_caught_up() {
             // A voter that had no space for a snapshot accepts the next one only after a pause.
-            let mut refusals = world.servers().filter_map(|(_, host)| host.task_refused_at);
+            let mut refusals = world.servers().filter_map(|(_, host)| host.snapshot_refused_at);
             if names_the_disks && exempts("calls/no-needless-error", refusals.any(|at| call.invoked < at + WRITE_RETRY))
             {
                 return Ok(());

@@ -165,7 +165,9 @@ impl World {
         let may_refuse = self.plan.rare_choices && self.phase == Phase::Faults;
         let is_out_of_space = self.is_out_of_space(host, DiskWork::FileTask);
         let target = &mut self.hosts[host];
+        let mut is_for_snapshot = false;
         let refused = target.disk.refuse_job_if(|job| {
+            is_for_snapshot = job.ops.iter().any(|op| op.file().starts_with("raft/"));
             is_out_of_space || may_refuse && is_snapshot_chunk(job) && target.disk_rng.one_in(128)
         });
         if let Some((id, outcome)) = refused.or_else(|| target.disk.complete_job()) {
@@ -173,7 +175,7 @@ impl World {
             if outcome == JobOutcome::NoRoom {
                 self.stats.jobs_without_room += 1;
                 target.refused_tasks += 1;
-                target.task_refused_at = Some(self.now);
+                target.snapshot_refused_at = is_for_snapshot.then_some(self.now).or(target.snapshot_refused_at);
             }
             log_event!(self, Kind::Detail, "{} has completed file task {id}: {outcome:?}", name(host));
             let learned = self.hosts[host].runs_at(self.now);

@@ -93,8 +93,8 @@ pub(crate) struct Host {
     pub(crate) job_factor: u32,
     /// The number of file tasks that have found the disk full.
     pub(crate) refused_tasks: u64,
-    /// The time of the last such refusal.
-    pub(crate) task_refused_at: Option<Instant>,
+    /// The time at which a part of a snapshot last found the disk full.
+    pub(crate) snapshot_refused_at: Option<Instant>,
     /// Whether the disk is damaged, so that the agent refuses to start.
     pub(crate) refuses: bool,
     /// Whether the disk was damaged in a way that left the server's state intact.
@@ -279,7 +279,7 @@ impl Host {
             disk_factor: 1,
             job_factor: 1,
             refused_tasks: 0,
-            task_refused_at: None,
+            snapshot_refused_at: None,
             refuses: false,
             has_harmless_damage: false,
             received_snapshots: BTreeSet::new(),
