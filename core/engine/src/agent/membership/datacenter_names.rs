@@ -293,17 +293,16 @@ impl DatacenterNames {
         (lan, own): (&Gossip, Option<Uuid>),
     ) {
         let counts_missing = now >= self.started + MISSING_AFTER;
-        let (unmet, tentative) = (&mut self.unmet, &self.tentative);
         self.bound.retain(|name, binding| {
             for claimant in by_name.get(name.as_str()).into_iter().flatten() {
                 if binding.admits(claimant) {
                     binding.note(claimant);
-                    unmet.remove(name);
+                    self.unmet.remove(name);
                 }
             }
             let is_overruled =
-                tentative.contains(name) && bound_by_neighbours(lan, name).is_some_and(|id| id != binding.id);
-            !is_overruled && !binding.is_free(name, live, counts_missing || !unmet.contains(name))
+                self.tentative.contains(name) && bound_by_neighbours(lan, name).is_some_and(|id| id != binding.id);
+            !is_overruled && !binding.is_free(name, live, counts_missing || !self.unmet.contains(name))
         });
         self.tentative.retain(|name| self.bound.contains_key(name));
 
