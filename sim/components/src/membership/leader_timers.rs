@@ -286,11 +286,14 @@ pub(super) fn initial_writes(rng: &mut Rng) -> CheckOutcome {
     let seconds = rng.between(1, 4);
     let rest = millis(rng.between(1, 999));
     cluster.run(secs(seconds) - rest);
+    let has_node = |cluster: &Cluster| cluster.us().store().node(&config.name).is_some();
+    same!(RULE, has_node(&cluster), false, "whether the server has a node on a full disk");
     set_space(&mut cluster, true);
+    same!(RULE, has_node(&cluster), true, "whether the server has a node as soon as its disk has space");
     // The read-only policy follows the upgrade.
     let entries = if upgrades { 5 } else { 3 };
     writes_after(&mut cluster, "the settings, the built-in records and the upgrade", rest, entries)?;
-    writes_after(&mut cluster, "the server's node", secs(5 - seconds), 1)?;
+    writes_within(&mut cluster, "further initial writes", secs(5), 0)?;
     let tokens = [ANONYMOUS, "root"].map(|id| cluster.us().store().token(id).cloned().unwrap_or_default());
     for (token, name) in tokens.iter().zip(["Anonymous Token", "Master Token"]) {
         let details =
