@@ -25,6 +25,9 @@ pub struct Membership {
     /// The configuration that the operator has forced (`raft/peers.json`), paired with a term. It overrides all
     /// configuration entries up to and including that term.
     forced: Option<(Term, Arc<Configuration>)>,
+    /// The index of the latest no-op entry, with which a leader has begun its term.
+    #[serde(skip)]
+    term_start: Index,
 }
 
 /// A configuration and the position of its log entry.
@@ -75,7 +78,17 @@ impl Membership {
     /// Forces the latest configuration in case its entry is truncated. Until then, that entry stays in effect.
     pub(crate) fn pin(&mut self) {
         if let Some(Logged { term, configuration, .. }) = self.history.last() {
-            self.force(Configuration::clone(configuration), Term(term.0.saturating_sub(1)));
+            let term = *term;
+            self.force(Configuration::clone(configuration), term);
+            self.note_recovered_by(term);
+        }
+    }
+
+    /// Records that the leader of `term` was elected after the operator forced a configuration. Its entries supersede that
+    /// configuration, even if this server has restarted in that term or a later one.
+    pub(crate) fn note_recovered_by(&mut self, term: Term) {
+        if let Some((overridden, _)) = &mut self.forced {
+            *overridden = Term(term.0.saturating_sub(1)).min(*overridden);
         }
     }
 
@@ -104,9 +117,18 @@ impl Membership {
     /// Records an entry that was appended to the log.
     pub fn appended(&mut self, entry: &Entry) {
         self.seen = entry.index;
-        if let Payload::Configuration(configuration) = &entry.payload {
-            let configuration = Arc::new(configuration.clone());
-            self.history.push(Logged { index: entry.index, term: entry.term, configuration });
+        match &entry.payload {
+            Payload::Noop => self.term_start = entry.index,
+            Payload::Configuration(configuration) => {
+                // A leader records the forced configuration in the second entry of its term.
+                let is_forced = self.forced.as_ref().is_some_and(|(_, forced)| **forced == *configuration);
+                if is_forced && entry.index == self.term_start.next() {
+                    self.note_recovered_by(entry.term);
+                }
+                let configuration = Arc::new(configuration.clone());
+                self.history.push(Logged { index: entry.index, term: entry.term, configuration });
+            }
+            Payload::Command(_) => {}
         }
     }
 
@@ -189,6 +211,22 @@ mod tests {
         assert_eq!(membership.forced(), None);
         membership.truncated(Index(10));
         assert!(membership.forced().is_some());
+    }
+
+    #[test]
+    fn only_the_entry_that_records_a_forced_configuration_ends_it_in_an_overridden_term() {
+        let mut membership = Membership::default();
+        membership.appended(&entry(1, 1, &[1, 2, 3]));
+        membership.force(members(&[1, 2]), Term(4));
+        membership.appended(&entry(5, 3, &[1, 2]));
+        membership.appended(&entry(6, 3, &[1, 2, 4]));
+        assert_eq!(**membership.latest(), members(&[1, 2]), "the list was also an earlier configuration");
+
+        membership.appended(&Entry { index: Index(7), term: Term(4), payload: Payload::Noop });
+        membership.appended(&entry(8, 4, &[1, 2]));
+        assert_eq!(membership.forced(), None);
+        membership.appended(&entry(9, 4, &[1, 2, 5]));
+        assert_eq!(**membership.latest(), members(&[1, 2, 5]));
     }
 
     #[test]

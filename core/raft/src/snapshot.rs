@@ -174,6 +174,10 @@ impl Raft {
         self.role = Role::Follower;
         let follows = self.log.install(position);
         self.membership.installed(meta, follows);
+        if position.term == self.term && self.leader.is_some() {
+            // A recovery restarts all servers, so a leader that still sends snapshots was elected afterwards.
+            self.membership.note_recovered_by(self.term);
+        }
         self.stable.installed(position, follows);
 
         if let Some(leader) = self.leader {
