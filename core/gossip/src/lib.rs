@@ -600,6 +600,12 @@ impl Gossip {
         self.pool_events.pop_front()
     }
 
+    /// Returns whether [`poll_transmit`](Self::poll_transmit) or [`poll_event`](Self::poll_event) has a result.
+    #[must_use]
+    pub fn has_outputs(&self) -> bool {
+        !self.outbox.is_empty() || !self.pool_events.is_empty()
+    }
+
     /// Returns the local member's name.
     #[must_use]
     pub const fn name(&self) -> &Name {

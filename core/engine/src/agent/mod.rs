@@ -457,6 +457,11 @@ impl Agent {
                 self.open_batch = true;
                 self.handle_deadline(ticket);
             }
+            // The batch may have used a pool, for example to fire an event whose call had waited for its token.
+            if self.membership.has_outputs() {
+                self.open_batch = true;
+                self.poll_membership();
+            }
         }
         self.cx.poll_output()
     }
@@ -486,6 +491,7 @@ impl Agent {
     /// Panics if an invariant is broken, or if [`poll`](Self::poll) has not returned `None` since the last input.
     pub fn assert_invariants(&self) {
         assert!(!self.open_batch && !self.cx.has_outputs(), "the invariants hold only between batches");
+        assert!(!self.membership.has_outputs(), "an event or a packet of a gossip pool waits for the next input");
 
         let applied = self.raft.applied().index;
         assert_eq!(applied, self.raft.log().commit(), "a committed entry has not been applied");

@@ -1,6 +1,7 @@
 //! Tests client agents, which forward calls to servers.
 
-use lictor_core::api::{Call, Consistency, Error, ReadOptions, Response, agent, kv, snapshot, status};
+use lictor_core::api::{Call, Consistency, Error, ReadOptions, Response, agent, event, kv, snapshot, status};
+use lictor_core::config::DownPolicy;
 use lictor_core::id::{Index, Round, Term};
 use lictor_core::io::Input;
 use lictor_core::raft::{MessageKind, Position};
@@ -9,6 +10,7 @@ use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, client, peer_id};
 use lictor_tests::sweep;
 
+use super::guarded::{CLIENT, guarded, set_token};
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers, value};
 
 pub(super) const ME: u64 = 9;
@@ -297,4 +299,20 @@ fn servers_that_all_change_address_elect_a_leader_after_rejoining() {
     cluster.run_until_leader();
     assert_eq!(cluster.get("a"), Ok(Some("1".to_owned())));
     assert_eq!(cluster.put_at(2, "a", "2"), DONE);
+}
+
+#[test]
+fn event_that_waits_for_its_token_does_not_wait_for_gossip() {
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    let tokens = ["first", "second", "third"];
+    for token in tokens {
+        set_token(&mut cluster, token, r#"event "deploy" { policy = "write" }"#);
+    }
+    for token in tokens {
+        let started = cluster.now();
+        let fire = event::Request::Fire(event::Event { name: "deploy".to_owned(), ..event::Event::default() });
+        cluster.ask_as(CLIENT, token, fire).unwrap();
+        let waited = cluster.now().since(started);
+        assert!(waited < Duration::from_millis(20), "the event of the {token} token took {waited:?}");
+    }
 }

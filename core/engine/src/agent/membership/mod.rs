@@ -267,6 +267,11 @@ impl Membership {
         Instant::earlier(gossip, Instant::earlier(joins, servers))
     }
 
+    /// Returns whether a pool has events or packets that wait for [`poll`](Self::poll).
+    pub(super) fn has_outputs(&self) -> bool {
+        self.gossip.has_outputs() || self.wan().is_some_and(Gossip::has_outputs)
+    }
+
     /// Returns the WAN pool, if this agent is in it.
     pub(super) fn wan(&self) -> Option<&Gossip> {
         self.wan.as_ref().map(|wan| &wan.gossip)
