@@ -93,13 +93,17 @@ pub(super) fn repairs(rng: &mut Rng) -> CheckOutcome {
         _ => damaged.checks.push(Check { status: CRITICAL.to_owned(), ..check("n5", SERF_CHECK_ID) }),
     }
     must(&mut cluster, register(damaged))?;
-    let mut delay = (START + secs(60)).since(cluster.now);
+    let delay = (START + secs(60)).since(cluster.now);
+    let entries = u64::from(damage > 0);
     if rng.one_in(3) {
         set_space(&mut cluster, false);
-        cluster.run(std::mem::replace(&mut delay, secs(5)));
+        writes_within(&mut cluster, "a repair on a full disk", delay, 0)?;
+        let before = cluster.us().store().index();
         set_space(&mut cluster, true);
+        same!(RULE, cluster.us().store().index().0 - before.0, entries, "the entries as soon as the disk has space");
+    } else {
+        writes_after(&mut cluster, "a repair", delay, entries)?;
     }
-    writes_after(&mut cluster, "a repair", delay, u64::from(damage > 0))?;
     let store = cluster.us().store();
     let node = store.node("n5").map(|node| (&node.id, &node.address, &node.meta));
     same!(RULE, node, Some((&intact.id, &intact.address, &intact.meta)), "the repaired node");
