@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 
 use lictor_core::file::FileOp;
 use lictor_core::id::PeerId;
-use lictor_core::raft::{Configuration, Server};
-use lictor_core::recovery::{self, Failure, PEERS};
+use lictor_core::raft::{Configuration, Payload, Server};
+use lictor_core::recovery::{self, Failure, PEERS, Recovered};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde_json::{Value, json};
@@ -136,6 +136,14 @@ fn draw_text(rng: &mut Rng, items: &[Item]) -> (String, bool) {
     }
 }
 
+/// Returns whether another leader may truncate the entry with a server's latest raft configuration.
+fn may_lose_members(recovered: &Recovered) -> bool {
+    let latest = recovered.log.entries.iter().rfind(|entry| matches!(entry.payload, Payload::Configuration(_)));
+    // All servers of a cluster have the same first entry.
+    let is_open = latest.is_some_and(|entry| entry.index.0 > recovered.log.hard_state.commit.0.max(1));
+    is_open && recovered.configuration().is_some_and(|members| members.voter_count() > 1)
+}
+
 fn apply(disk: &mut Disk, operations: &[FileOp]) {
     disk.repair(operations);
     disk.sync_repairs(operations);
@@ -185,7 +193,7 @@ impl Rehearsals {
                 ));
             }
         };
-        let forced = Some(members).filter(|members| !has_lost_log && members != known);
+        let forced = Some(members).filter(|members| !has_lost_log && (members != known || may_lose_members(&before)));
         apply(&mut disk, &recovered.repairs);
         let is_kept = disk.contents(PEERS).is_some();
         require!(
