@@ -17,7 +17,7 @@ use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker};
+use super::{CheckOutcome, Checker, envelope_in};
 use crate::event_log::name;
 use crate::kernel::World;
 use crate::kernel::disturbances::{Cause, Channel};
@@ -49,9 +49,7 @@ fn call_in(input: &Incoming) -> Option<&Call> {
     let envelope = match input {
         Incoming::Input(Input::Call { call, .. }) => return Some(call),
         Incoming::AuditedCall(_, call) | Incoming::ExtendedCall(_, call, _) => return Some(call),
-        Incoming::Input(Input::Message(envelope)) => envelope,
-        Incoming::Packet(packet) => packet.envelope(),
-        _ => return None,
+        _ => envelope_in(input)?,
     };
     if let Body::Forward(forward) = &envelope.body { Some(&forward.call) } else { None }
 }

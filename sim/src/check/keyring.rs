@@ -7,12 +7,12 @@ use lictor_core::api::{self, Error, Response};
 use lictor_core::error::Busy;
 use lictor_core::gossip::{Gossip, Key};
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Incoming, Input, Notice, PoolEvent};
+use lictor_core::io::{Incoming, Notice, PoolEvent};
 use lictor_core::keyring::{format_key, parse_key};
 use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
 
-use crate::check::{CheckOutcome, Checker};
+use crate::check::{CheckOutcome, Checker, envelope_in};
 use crate::kernel::remote::datacenter_name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
@@ -385,11 +385,7 @@ impl Checker for Keyrings {
 
     fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
         for input in inputs {
-            let envelope = match input {
-                Incoming::Packet(packet) => packet.envelope(),
-                Incoming::Input(Input::Message(envelope)) => envelope,
-                _ => continue,
-            };
+            let Some(envelope) = envelope_in(input) else { continue };
             if let Body::Forward(forward) = &envelope.body
                 && matches!(forward.call.request, api::Request::Keyring(Request::List))
             {

@@ -16,7 +16,7 @@ use lictor_core::time::{Duration, Instant};
 
 use super::session::DRIFT_PERCENT;
 use super::session_log::Promises;
-use super::{CheckOutcome, Checker};
+use super::{CheckOutcome, Checker, envelope_in};
 use crate::event_log::name;
 use crate::kernel::disturbances::Cause;
 use crate::kernel::{Answer, OpenCall, World};
@@ -218,8 +218,7 @@ impl Checker for LeaderTimers {
     /// Records the renewals that arrive late or twice.
     fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
         for input in inputs {
-            if let Incoming::Packet(packet) = input
-                && let Body::Forward(forward) = &packet.envelope().body
+            if let Some(Envelope { body: Body::Forward(forward), .. }) = envelope_in(input)
                 && let Some(id) = renewed_by(&forward.call.request)
             {
                 self.note_renewal(id, world.now());

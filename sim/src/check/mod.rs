@@ -58,6 +58,9 @@ pub(crate) mod wakes;
 pub(crate) mod watch;
 pub(crate) mod window;
 
+use lictor_core::io::{Incoming, Input};
+use lictor_core::rpc::Envelope;
+
 pub use crate::kernel::checker::{CheckOutcome, Checker};
 pub(crate) use crate::kernel::ensure;
 pub(crate) use crate::kernel::oracle::{lock, model, raft, session};
@@ -65,6 +68,15 @@ use crate::plan::Plan;
 
 /// The longest latency at which the rules about health apply. Only a hand-written plan has a slower network.
 const LAN_LATENCY_US: u64 = 50_000;
+
+/// Returns the message from another agent that an input carries, with or without a header.
+fn envelope_in(input: &Incoming) -> Option<&Envelope> {
+    match input {
+        Incoming::Input(Input::Message(envelope)) => Some(envelope),
+        Incoming::Packet(packet) => Some(packet.envelope()),
+        _ => None,
+    }
+}
 
 /// Returns whether a plan can have services or sessions whose health depends on gossip in a LAN.
 fn judges_health(plan: &Plan) -> bool {

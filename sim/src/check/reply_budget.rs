@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::api::{Error, Request};
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Incoming, Input};
+use lictor_core::io::Incoming;
 use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
-use super::{CheckOutcome, Checker};
+use super::{CheckOutcome, Checker, envelope_in};
 use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::kernel::World;
@@ -141,11 +141,7 @@ impl Checker for ReplyBudget {
 
     fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
         for input in inputs {
-            let envelope = match input {
-                Incoming::Packet(packet) => packet.envelope(),
-                Incoming::Input(Input::Message(envelope)) => envelope,
-                _ => continue,
-            };
+            let Some(envelope) = envelope_in(input) else { continue };
             let (key, call) = match (&envelope.body, input) {
                 (Body::Forward(forward), _) => ((forward.origin, forward.id), Some(&forward.call)),
                 (Body::CancelForward { id, origin }, _) => {
