@@ -232,13 +232,11 @@ impl Table {
                 false => self.groups.iter().filter(|(_, group)| group.len() >= own).collect(),
             };
             yielding.sort_by_key(|(_, group)| Reverse(group.len()));
-            let mut choices = yielding.into_iter().map(|(address, group)| Ok((*address, choose(group, now, urgency)?)));
-            let choice = choices.find(|choice| !matches!(choice, Err(Outlook::Busy)));
-            let (heaviest, victim) = choice.unwrap_or(Err(Outlook::Busy)).map_err(full)?;
+            let (yielder, victim) = choose_among(&yielding, now, urgency).map_err(full)?;
             if self.closing >= MAX_CLOSING {
                 return Err(full(Outlook::Closing));
             }
-            self.evict(heaviest, victim);
+            self.evict(yielder, victim);
         }
     }
 
@@ -268,8 +266,29 @@ impl Table {
     }
 }
 
-/// Chooses the connection of one address that yields first.
-fn choose(group: &Group, now: Duration, urgency: Urgency) -> Result<Victim, Outlook> {
+/// Chooses a connection of the first address in `groups` that can yield one.
+///
+/// Only a new connection that can wait does so for the grace of an earlier address. An active address always has a
+/// connection within its grace, and would otherwise keep the unused connections of all later addresses open.
+fn choose_among(
+    groups: &[(&Option<IpAddr>, &Group)],
+    now: Duration,
+    urgency: Urgency,
+) -> Result<(Option<IpAddr>, Victim), Outlook> {
+    let mut outlook = Outlook::Busy;
+    for (address, group) in groups {
+        match choose(group, now, urgency, outlook == Outlook::InGrace) {
+            Ok(victim) => return Ok((**address, victim)),
+            Err(Outlook::Busy) => {}
+            Err(_) if urgency == Urgency::CanWait => return Err(Outlook::InGrace),
+            Err(_) => outlook = Outlook::InGrace,
+        }
+    }
+    Err(outlook)
+}
+
+/// Chooses the connection of one address that yields first. The address `keeps_grace` if a heavier one has kept its own.
+fn choose(group: &Group, now: Duration, urgency: Urgency, keeps_grace: bool) -> Result<Victim, Outlook> {
     let mut silent_count = 0;
     let mut silent = None;
     let mut idle = None;
@@ -293,7 +312,7 @@ fn choose(group: &Group, now: Duration, urgency: Urgency) -> Result<Victim, Outl
 
     match (silent, urgency) {
         (Some(_), Urgency::CanWait) => return Err(Outlook::InGrace),
-        (Some(victim), Urgency::Now) if silent_count * 2 >= group.len() => return Ok(victim),
+        (Some(victim), Urgency::Now) if !keeps_grace && silent_count * 2 >= group.len() => return Ok(victim),
         _ => {}
     }
     let after = |grace: Duration| move |victim: &Victim| decode(victim.state).1 + grace <= now;
@@ -420,6 +439,20 @@ mod tests {
         assert!(must_close(&heavy[2]));
         assert_eq!(outlook(&table, 2, Urgency::Now), Some(Outlook::Busy));
         assert!(!must_close(&light));
+    }
+
+    #[test]
+    fn grace_of_the_heaviest_address_protects_no_unused_connection_of_a_lighter_one() {
+        let table = ConnectionTable::new(5, Some(5));
+        let heavy = [Phase::Busy, Phase::Busy, Phase::Idle].map(|phase| open(&table, 1, phase, 60));
+        let fresh = open(&table, 2, Phase::Silent, 60);
+        let leaked = open(&table, 2, Phase::Idle, 0);
+        assert_eq!(outlook(&table, 2, Urgency::CanWait), Some(Outlook::InGrace));
+
+        let _new = open(&table, 2, Phase::Busy, 0);
+        assert!(must_close(&leaked));
+        assert_eq!(outlook(&table, 2, Urgency::Now), Some(Outlook::InGrace));
+        assert!(!must_close(&fresh) && !heavy.iter().any(must_close));
     }
 
     #[test]
