@@ -22,6 +22,9 @@ use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
+
+const VISIBLE: &str = "registration/visible";
 
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
@@ -134,9 +137,19 @@ impl Host {
             }
             _ => false,
         };
+        // A restore or another client can give a check's row to another service. Until its next comparison, the agent
+        // expects that row to go with the service that it knows.
+        let (catalog, node) = (world.record.model.latest(), &world.hosts[host].config.name);
+        let is_reassigned = |key: &Key| match (before.get(key), after.get(key)) {
+            (Some(Row::Check(own)), None) if !own.service_id.is_empty() => {
+                catalog.check(node, &own.id).is_some_and(|it| it.service_id != own.service_id)
+            }
+            _ => false,
+        };
         let mut expected = BTreeMap::new();
         for key in before.keys().chain(after.keys()) {
-            if self.backlog.is_none() && !self.had_twins && before.get(key) != after.get(key) && !is_side_effect(key) {
+            let is_changed = before.get(key) != after.get(key) && !is_side_effect(key);
+            if self.backlog.is_none() && !self.had_twins && is_changed && !exempts(VISIBLE, is_reassigned(key)) {
                 expected.insert(key.clone(), after.get(key).cloned());
             }
         }
@@ -239,7 +252,7 @@ impl Checker for Visibility {
             // Another client or a restore may have overwritten the row since.
             require!(
                 model.states(call.committed, model.applied()).any(|state| shows(state, node, key, row.as_ref())),
-                "registration/visible",
+                VISIBLE,
                 [Host(open.host), Call(id)],
                 "{} has acknowledged a change of {key:?} that the catalog lacks, although no write was slow or has failed",
                 name(open.host)
