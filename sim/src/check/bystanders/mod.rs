@@ -131,7 +131,7 @@ impl Bystanders {
             let command = &world.record.model.step(self.checked).command;
             if !matches!(command, None | Some(Command::Kv(_))) {
                 bystanders.into_iter().flatten().try_for_each(|host| self.check_entry(world, host))?;
-                self.connections.note_catalog(world, world.record.model.at(self.checked));
+                self.connections.note_catalog(world, self.checked);
             }
             if let Some(straggler) = self.connections.straggler(world) {
                 self.check_late_boot(world, straggler)?;

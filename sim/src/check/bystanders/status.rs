@@ -1,8 +1,9 @@
 //! Determines from the simulator's own network and hosts which agents are bystanders.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use lictor_core::id::PeerId;
+use lictor_core::id::{Index, PeerId};
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 
@@ -33,6 +34,8 @@ struct Connection {
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     hosts: Vec<Connection>,
+    /// Each host with all of its IDs that the catalog has shown on its node.
+    ever_registered: BTreeSet<(usize, PeerId)>,
     /// The time by which the last host must be connected after a blackout, if that was the only fault.
     boots_until: Option<Instant>,
 }
@@ -69,18 +72,21 @@ impl Connections {
         }
     }
 
-    /// Records which agents have their nodes in a committed state.
-    pub(super) fn note_catalog(&mut self, world: &World, state: &State) {
-        for (connection, target) in self.hosts.iter_mut().zip(&world.hosts) {
-            let id = target.config.id;
-            if connection.registered != Some(id) && node_id(state, target) == Some(id) {
+    /// Records which agents have their nodes after a committed entry.
+    pub(super) fn note_catalog(&mut self, world: &World, index: Index) {
+        let model = &world.record.model;
+        let is_restore = model.restores().contains(&index);
+        for (host, (connection, target)) in self.hosts.iter_mut().zip(&world.hosts).enumerate() {
+            let Some(id) = node_id(model.at(index), target) else { continue };
+            if id == target.config.id || is_restore && self.ever_registered.contains(&(host, id)) {
                 connection.registered = Some(id);
+                self.ever_registered.insert((host, id));
             }
         }
     }
 
     /// Returns whether the node with a host's name still belongs to the dead machine that the host has replaced. This
-    /// ends for good once the node has had the new ID.
+    /// ends once the node has had the new ID. Only a restore can bring the dead machine's node back.
     pub(super) fn has_node_of_predecessor(&self, world: &World, state: &State, host: usize) -> bool {
         let target = &world.hosts[host];
         self.hosts[host].registered.is_some_and(|id| id != target.config.id && node_id(state, target) == Some(id))
