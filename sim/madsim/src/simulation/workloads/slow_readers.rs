@@ -23,6 +23,9 @@ use crate::simulation::run::Run;
 /// The number of copies of the large value in the largest response, of about 2 MiB.
 const MAX_COPIES: usize = 24;
 
+/// The most connections that the abuser holds at once. It reads from one of them.
+pub(super) const MAX_CONNECTIONS: usize = 30;
+
 /// The time after which an agent has dropped a stalled reader: 10 s of waiting for memory, 30 s of stall, and a margin.
 const DROPPED_AFTER: Duration = Duration::from_secs(45);
 
@@ -85,7 +88,7 @@ async fn stall(run: &Run, agent: &Agent, random: &mut Random) {
     let Ok(mut first) = ask(run, agent, &large_read(MAX_COPIES, 1)).await else { return };
     let mut stalled = Vec::new();
     let mut copies_left = random.pick(&[30, 150, 150]);
-    for number in 2..30 {
+    for number in 2..MAX_CONNECTIONS {
         let copies = (copies_left / 3).clamp(1, MAX_COPIES);
         copies_left = copies_left.saturating_sub(copies);
         stalled.push(ask(run, agent, &large_read(copies, number)).await);
