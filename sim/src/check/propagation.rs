@@ -36,7 +36,7 @@ const LATE_THRESHOLD: usize = 4;
 const REGISTRATION: Duration = Duration::from_secs(2);
 
 /// The time after which agents have heard of a restore and have compared their registrations with the catalog.
-const AFTER_RESTORE: Duration = Duration::from_secs(6);
+pub(super) const AFTER_RESTORE: Duration = Duration::from_secs(6);
 
 /// The time within which an agent repeats a request that failed or was refused.
 const AFTER_FAILURE: Duration = Duration::from_secs(45);

@@ -17,7 +17,7 @@ use lictor_core::registrations::{RegistrationEvent, Registrations};
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 
-use super::propagation::has_twins;
+use super::propagation::{AFTER_RESTORE, has_twins};
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
@@ -62,6 +62,8 @@ struct Followed {
     committed: Index,
     /// The rows that must be visible at the reply. `None` stands for a removed row.
     expected: BTreeMap<Key, Option<Row>>,
+    /// The result of [`reassigned_checks`] when the call arrived.
+    reassigned: BTreeMap<Key, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,6 +106,27 @@ fn shows(state: &State, node: &str, key: &Key, row: Option<&Row>) -> bool {
     }
 }
 
+/// Returns the checks among an agent's `rows` that a recent restore has given to another service, each with the ID of the
+/// service that the agent knows.
+fn reassigned_checks(world: &World, host: usize, rows: &BTreeMap<Key, Row>) -> BTreeMap<Key, String> {
+    let model = &world.record.model;
+    if model.restores().last().is_none_or(|index| world.record.committed_at(*index) + AFTER_RESTORE < world.now()) {
+        return BTreeMap::new();
+    }
+
+    let node = &world.hosts[host].config.name;
+    let mut reassigned = BTreeMap::new();
+    for (key, row) in rows {
+        if let Row::Check(own) = row
+            && !own.service_id.is_empty()
+            && model.latest().check(node, &own.id).is_some_and(|it| it.service_id != own.service_id)
+        {
+            reassigned.insert(key.clone(), own.service_id.clone());
+        }
+    }
+    reassigned
+}
+
 const fn is_change(request: &Request) -> bool {
     matches!(
         request,
@@ -137,25 +160,17 @@ impl Host {
             }
             _ => false,
         };
-        // A restore or another client can give a check's row to another service. Until its next comparison, the agent
-        // expects that row to go with the service that it knows.
-        let (catalog, node) = (world.record.model.latest(), &world.hosts[host].config.name);
-        let is_reassigned = |key: &Key| match (before.get(key), after.get(key)) {
-            (Some(Row::Check(own)), None) if !own.service_id.is_empty() => {
-                catalog.check(node, &own.id).is_some_and(|it| it.service_id != own.service_id)
-            }
-            _ => false,
-        };
         let mut expected = BTreeMap::new();
         for key in before.keys().chain(after.keys()) {
             let is_changed = before.get(key) != after.get(key) && !is_side_effect(key);
-            if self.backlog.is_none() && !self.had_twins && is_changed && !exempts(VISIBLE, is_reassigned(key)) {
+            if self.backlog.is_none() && !self.had_twins && is_changed {
                 expected.insert(key.clone(), after.get(key).cloned());
             }
         }
 
         let deadline = if before == after { now } else { now + MAX_WAIT };
-        self.calls.insert(id, Followed { deadline, committed: world.record.model.applied(), expected });
+        let reassigned = reassigned_checks(world, host, &before);
+        self.calls.insert(id, Followed { deadline, committed: world.record.model.applied(), expected, reassigned });
     }
 
     fn backlog(&mut self, now: Instant) -> &mut Backlog {
@@ -223,6 +238,10 @@ impl Checker for Visibility {
             }
             // A later change can replace a row before it is written.
             call.expected.retain(|key, row| local_row(agent.local(), key) == *row);
+            // Until it hears of a restore, the agent expects a check's row to go with the service that it knows.
+            let has_lost_service =
+                |key: &Key| call.reassigned.get(key).is_some_and(|id| agent.local().service(id).is_none());
+            call.expected.retain(|key, _| !exempts(VISIBLE, has_lost_service(key)));
 
             let may_await_disk = target.disk.has_jobs() || !target.inbox.is_empty();
             let wakes_in_time = now < call.deadline && agent.poll_timeout().is_some_and(|due| due <= call.deadline);
