@@ -84,7 +84,10 @@ impl Takeovers {
         for member in cx.gossip.listed_members().filter(|member| member.name != *cx.gossip.name()) {
             let Some((id, node)) = member.id().zip(cx.store.node(member.name.as_str())) else { continue };
             let is_older = cx.store.is_from_bootstrap(node.modify_index) || cx.holders.replaced_up_to(node).is_some();
-            if node.id != id && !node.id.is_empty() && !is_older {
+            // Gossip can list a newcomer as failed before this server sees it alive.
+            let is_newcomer =
+                cx.holders.current(&member.name) == Some(&node.id) && !cx.holders.is_former(&member.name, id);
+            if node.id != id && !node.id.is_empty() && !is_older && !is_newcomer {
                 self.recent
                     .insert(member.name.clone(), Takeover { from: id.to_owned(), to: node.id.clone(), at: cx.now });
             }
@@ -327,4 +330,57 @@ fn other_member<'a>(name: &str, gossip: &'a Gossip) -> Option<&'a Member> {
 fn dependent_sessions(store: &Store, node: &str, up_to: Index) -> Vec<SessionId> {
     let sessions = store.sessions_of_check(node, SERF_CHECK_ID);
     sessions.filter(|session| session.create_index <= up_to).map(|session| session.id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::agent::membership;
+    use crate::api::catalog::Registration;
+    use crate::config::Config;
+    use crate::gossip::{Profile, State};
+    use crate::id::Incarnation;
+    use crate::rng::Rng;
+
+    fn profile(id: &str) -> Profile {
+        Profile { address: "10.0.0.9:8301".parse().unwrap(), tags: Arc::new([("id".into(), id.into())].into()) }
+    }
+
+    fn alive(id: &str) -> Member {
+        Member::new("n9".into(), profile(id), Incarnation(1), State::Alive, Instant::ZERO)
+    }
+
+    /// Elects a server that has seen the agents `seen` alive in turn. Its catalog gives their node to `stored`, and its
+    /// gossip lists `listed` as failed. Returns whether that agent counts as displaced once it is alive.
+    fn is_displaced(seen: &[&str], stored: &str, listed: &str) -> bool {
+        let now = Instant::ZERO;
+        let config = Config::new(PeerId::numbered(1), "n1", "10.0.0.1:8300".parse().unwrap());
+        let mut gossip = membership::gossip(&config, Rng::seeded(1), now);
+        gossip.restore_member(now, "n9".into(), profile(listed), true);
+
+        let mut store = Store::default();
+        let node = Node { name: "n9".into(), id: stored.into(), address: "10.0.0.9".into(), ..Node::default() };
+        store.apply(Index(2), Command::Register(Box::new(Registration { node, service: None, checks: Vec::new() })));
+        let mut holders = NameHolders::default();
+        for id in seen {
+            holders.note_member(&alive(id));
+        }
+        holders.observe(&store);
+
+        let mut takeovers = Takeovers::default();
+        takeovers.inherit(TakeoverContext { now, gossip: &gossip, holders: &holders, store: &store });
+        holders.note_member(&alive(listed));
+        takeovers
+            .is_outdated(&alive(listed), TakeoverContext { now, gossip: &gossip, holders: &holders, store: &store })
+    }
+
+    #[test]
+    fn new_leader_tells_a_failed_newcomer_from_a_replaced_agent() {
+        let [old, new] = [8, 9].map(|number| PeerId::numbered(number).0.to_string());
+        assert!(!is_displaced(&[&old], &old, &new));
+        assert!(is_displaced(&[&old], &new, &old));
+        assert!(is_displaced(&[&old, &new], &new, &old));
+    }
 }
