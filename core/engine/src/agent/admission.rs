@@ -176,6 +176,9 @@ impl Agent {
 
     /// Advances the agreement on the log's ID and this server's probation, and stores any change.
     pub(super) fn poll_log_identity(&mut self) {
+        if !self.storage.has_peers_file() {
+            self.own_log.end_recovery();
+        }
         if self.own_log.is_unsaved() {
             self.own_log.save(&mut self.cx);
         }

@@ -94,9 +94,21 @@ impl OwnLog {
     pub(super) fn recover(&mut self, index: Index, survivors: BTreeSet<PeerId>, last: Position) {
         self.set_probation(false);
         let Some(own) = self.final_identity() else { return };
+        // A survivor that restarts while it catches up has a later configuration entry, but is in the same recovery.
+        let has_same_survivors =
+            matches!(&own.origin, LogOrigin::Recovered { survivors: known, .. } if *known == survivors);
+        if has_same_survivors && self.wanted.recovered_at.is_some_and(|earlier| earlier != index) {
+            return;
+        }
+
         let parent = own.parent().filter(|_| self.wanted.recovered_at == Some(index)).unwrap_or(own.id);
         self.wanted.recovered_at = Some(index);
         self.begin(Some(LogIdentity::recovered(parent, survivors, last)));
+    }
+
+    /// Records that no recovery is in progress, so that the next `peers.json` gives the log a new ID.
+    pub(super) const fn end_recovery(&mut self) {
+        self.is_unsaved |= self.wanted.recovered_at.take().is_some();
     }
 
     /// Returns whether `sender` replicates the same log as this server, whose ID is `us`. If so, adopts the sender's
@@ -182,8 +194,21 @@ mod tests {
         first.recover(Index(1), peers(&[1, 2]), Position::START);
         second.recover(Index(1), peers(&[1, 2]), Position::START);
         assert_eq!(first.identity(), second.identity());
+        first.end_recovery();
         first.recover(Index(9), peers(&[1, 2]), Position::START);
         assert_eq!(first.identity().unwrap().parent(), second.identity().map(|log| log.id));
+    }
+
+    #[test]
+    fn restart_after_catching_up_continues_the_recovery_unless_the_survivors_differ() {
+        let mut log = with(7, LogOrigin::Founded);
+        log.recover(Index(1), peers(&[1, 2]), Position::START);
+        let recovered = log.identity().cloned().unwrap();
+        log.recover(Index(9), peers(&[1, 2]), Position::START);
+        assert_eq!(log.identity(), Some(&recovered));
+
+        log.recover(Index(9), peers(&[1]), Position::START);
+        assert_eq!(log.identity().unwrap().parent(), Some(recovered.id));
     }
 
     #[test]

@@ -111,7 +111,7 @@ pub(crate) struct LogIdFile {
     pub(crate) log: Option<LogIdentity>,
     /// Whether the server is on [probation](crate::raft::probation).
     pub(crate) is_on_probation: bool,
-    /// The index of the configuration entry that the last recovery overrode. It tells a restart during that recovery
-    /// from a new recovery.
+    /// The index of the configuration entry that an unfinished recovery overrode. It tells a restart during that recovery
+    /// from a new recovery. Releases before 0.7.0 keep it afterwards.
     pub(crate) recovered_at: Option<Index>,
 }

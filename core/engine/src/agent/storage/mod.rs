@@ -233,6 +233,11 @@ impl Storage {
         }
     }
 
+    /// Returns whether `raft/peers.json` is in force and awaits its removal.
+    pub(super) const fn has_peers_file(&self) -> bool {
+        self.peers_recovery_pending
+    }
+
     /// Deletes `raft/peers.json` once the configuration from that file is committed.
     pub(super) fn maybe_delete_peers_file(&mut self, cx: &mut Context, are_committed: bool) {
         // Wait until a new log mark is on disk. If `peers.json` were deleted earlier, recovery would check the
