@@ -158,7 +158,14 @@ impl Host {
             Some(Row::Check(check)) => {
                 check.kind == "alias" || !check.service_id.is_empty() && local.service(&check.service_id).is_none()
             }
-            _ => false,
+            // A comparison in the same step can adopt the catalog's tags.
+            Some(Row::Service(service)) => {
+                let with_own_tags = |old: &Service| Service { tags: service.tags.clone(), ..old.clone() };
+                service.enable_tag_override
+                    && after.contains_key(key)
+                    && matches!(before.get(key), Some(Row::Service(old)) if with_own_tags(old) == *service)
+            }
+            None => false,
         };
         let mut expected = BTreeMap::new();
         for key in before.keys().chain(after.keys()) {
