@@ -27,6 +27,8 @@ pub(crate) struct Catalog {
     agents: BTreeSet<String>,
     /// The lowercase names of the nodes that clients have asked to register, or that a restore has brought.
     registered: BTreeSet<String>,
+    /// The lowercase names of the nodes whose `serfHealth` check a client has asked to delete.
+    detached: BTreeSet<String>,
 }
 
 /// Returns the nodes whose rows a client's request may change.
@@ -53,6 +55,23 @@ impl Catalog {
     /// Records the nodes that a client's request may create.
     fn note_request(&mut self, request: &Request) {
         self.registered.extend(written_nodes(request).into_iter().map(str::to_lowercase));
+        let Request::Txn(txn) = request else { return };
+        for op in &txn.ops {
+            if let Op::Catalog(CatalogOp { verb: CatalogVerb::Delete | CatalogVerb::DeleteCas, record, .. }) = op
+                && let Record::Check(check) = record
+                && check.id.eq_ignore_ascii_case(SERF_CHECK_ID)
+            {
+                self.detached.insert(check.node.to_lowercase());
+            }
+        }
+    }
+
+    /// Returns whether a client has deleted the `serfHealth` check of a node whose agent gossip has forgotten. Nothing then
+    /// distinguishes the node from an external one.
+    fn is_detached(&self, node: &str, observer: &Agent) -> bool {
+        self.detached.contains(&node.to_lowercase())
+            && observer.gossip().member(node).is_none()
+            && observer.store().checks_of(node).all(|check| check.id != SERF_CHECK_ID)
     }
 
     /// Returns whether `node` is external: a client has registered the node, and no agent has ever had its name. A client
@@ -102,7 +121,8 @@ impl Checker for Catalog {
         self.registered.extend(restored.map(|node| node.name.to_lowercase()));
         let agents: Vec<_> = world.agents().map(|(host, agent)| (&world.hosts[host].config, agent)).collect();
         let Some((_, first)) = agents.first() else { return Ok(()) };
-        agrees(first.store(), &agents, |node| self.is_external(node, is_adopted(node, first)))
+        let is_external = |node: &str| self.is_external(node, is_adopted(node, first) || self.is_detached(node, first));
+        agrees(first.store(), &agents, is_external)
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
