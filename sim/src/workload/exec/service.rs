@@ -19,6 +19,9 @@ use crate::tally::exempts;
 /// two slow runs of the check, and the update of the catalog.
 const DETECTION_TIME: Duration = Duration::from_secs(4);
 
+/// The number of parallel check runs up to which another workload's hanging checks can keep the service's from running.
+const FEW_SLOTS: usize = 2;
+
 impl Executors {
     /// Runs the health check. The result reflects the state at the start of the run, but may reach the agent much
     /// later.
@@ -65,8 +68,9 @@ impl Executors {
         require!(waited >= limit * 9 / 10, "exec/gate-waits", [Host(host)], "{run:?} waited {waited:?} of {limit:?}");
 
         let healthy_for = self.passing_since.get(&host).map(|since| world.now().since(*since).min(waited));
+        let config = &world.hosts[host].config;
         // The catalog refuses the check's status while the service's token is missing.
-        let may_lag = || world.hosts[host].config.acl.is_on() || !is_served(world, host, *exited_at);
+        let may_lag = || config.acl.is_on() || config.local.probes <= FEW_SLOTS || !is_served(world, host, *exited_at);
         require!(
             healthy_for < Some(controls.check_interval() + DETECTION_TIME) || exempts("exec/gate-waits", may_lag()),
             "exec/gate-waits",
