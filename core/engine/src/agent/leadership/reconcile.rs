@@ -645,11 +645,12 @@ pub(super) fn mark_as_member(registration: &mut Registration, caller: Option<Pee
     if serf_check(store, &node.name).is_some() || checks.iter().any(|check| check.id == SERF_CHECK_ID) {
         return;
     }
+    let is_own = caller.is_some_and(|caller| caller.0.to_string() == node.id);
     let is_live = match gossip.member(&node.name).filter(|member| member.tags.get("id") == Some(&node.id)) {
-        // This is a late registration, and its node will be deregistered again.
-        Some(member) if member.status() == Status::Left => return,
+        // The node will be deregistered again. An agent's own node needs the check, because a restart forgets the leave.
+        Some(member) if member.status() == Status::Left && !is_own => return,
         Some(member) => member.status().is_live(),
-        None if caller.is_some_and(|caller| caller.0.to_string() == node.id) => true,
+        None if is_own => true,
         None => return,
     };
     checks.push(check(&node.name, is_live));

@@ -12,15 +12,19 @@ use crate::agent::raft_view::RaftView;
 use crate::agent::restored_nodes::RestoredNodes;
 use crate::agent::services::Services;
 use crate::agent::storage::Storage;
+use crate::api::catalog::{Node, Registration};
+use crate::api::health::CRITICAL;
 use crate::api::{Error, agent};
 use crate::config::Config;
+use crate::gossip::{Member, Profile, Status};
 use crate::id::{Index, PeerId, Term, Ticket, WriteSeq};
 use crate::io::{Outgoing, Output};
 use crate::protocol::Protocol;
 use crate::raft::{Configuration, Position, Progress, SnapshotMeta};
 use crate::recovery::Recovered;
 use crate::rng::Rng;
-use crate::state::store::Store;
+use crate::rules::acl::Authority;
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// Returns a context and a raft configuration for a cluster of two servers. The context belongs to the first server.
@@ -109,12 +113,32 @@ fn new_leader_proposes_its_own_node_once_it_has_caught_up() {
 }
 
 #[test]
+fn own_registration_after_a_leave_gets_a_critical_check() {
+    let (cx, _) = server();
+    let mut gossip = membership::gossip(&cx.config, Rng::seeded(1), cx.now);
+    let agent = PeerId::numbered(9);
+    let tags = Arc::new([("id".to_owned(), agent.0.to_string())].into());
+    gossip.restore_member(cx.now, "n9".into(), Profile { address: "10.0.0.9:8301".parse().unwrap(), tags }, false);
+    gossip.force_leave_unseen(cx.now, "n9", false);
+    assert_eq!(gossip.member("n9").map(Member::status), Some(Status::Left));
+
+    let node = Node { name: "n9".into(), id: agent.0.to_string(), ..Node::default() };
+    for (caller, expected) in [(Some(agent), Some(CRITICAL)), (None, None)] {
+        let mut command = Command::Register(Box::new(Registration { node: node.clone(), ..Registration::default() }));
+        Leadership::complete_command(&mut command, caller, &Authority::everything(), &gossip, &Store::default())
+            .unwrap();
+        let Command::Register(registration) = command else { panic!("{command:?}") };
+        assert_eq!(registration.checks.first().map(|check| check.status.as_str()), expected);
+    }
+}
+
+#[test]
 fn maintenance_is_not_answered_before_it_is_written() {
     let (mut cx, _) = server();
     let mut services = Services::new(&cx.config, &BTreeMap::new(), Rng::seeded(1), cx.now);
     let request = agent::Request::NodeMaintenance { enable: true, reason: String::new() };
     assert_eq!(
-        services.serve_registrations(&mut cx, Ticket(1), ("", &crate::rules::acl::Authority::everything()), request),
+        services.serve_registrations(&mut cx, Ticket(1), ("", &Authority::everything()), request),
         Served::Later(None)
     );
     assert!(writes_files(&mut cx));
