@@ -9,7 +9,7 @@ use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERVER_SERVICE}
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, Op, Record};
 use lictor_core::api::{Consistency, Read, ReadOptions, Request, Response, catalog, health};
 use lictor_core::config::Config;
-use lictor_core::gossip::Status;
+use lictor_core::gossip::{Member, Status};
 use lictor_core::id::{CallId, Index};
 use lictor_core::registrations::Registrations;
 use lictor_core::store::{QueryResult, Store, StoreQuery};
@@ -17,6 +17,7 @@ use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
+use crate::tally::exempts;
 use crate::{require, violation};
 
 /// A checker that runs once, when the simulation ends. It compares the catalog with gossip and with the agents'
@@ -121,7 +122,8 @@ impl Checker for Catalog {
         self.registered.extend(restored.map(|node| node.name.to_lowercase()));
         let agents: Vec<_> = world.agents().map(|(host, agent)| (&world.hosts[host].config, agent)).collect();
         let Some((_, first)) = agents.first() else { return Ok(()) };
-        let is_external = |node: &str| self.is_external(node, is_adopted(node, first) || self.is_detached(node, first));
+        let is_detached = |node: &str| exempts("catalog/no-stale-node", self.is_detached(node, first));
+        let is_external = |node: &str| self.is_external(node, is_adopted(node, first) || is_detached(node));
         agrees(first.store(), &agents, is_external)
     }
 
@@ -346,6 +348,11 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
     Ok(())
 }
 
+/// Returns whether `node` is the node of `member`. A client can change the case of a node's name.
+fn is_member_of(member: &Member, node: &str) -> bool {
+    member.name.as_str().eq_ignore_ascii_case(node)
+}
+
 /// Checks the catalog nodes whose agent is not running. Each of them must be marked as failed. The node of an agent
 /// that left the cluster must have been removed.
 fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)], is_external: impl Fn(&str) -> bool) -> CheckOutcome {
@@ -353,10 +360,12 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)], is_external: impl
     for node in store.nodes().filter(|node| !names.contains(node.name.as_str()) && !is_external(&node.name)) {
         let name = &node.name;
         // After a power cut, only the agents that have saved the member know it.
-        let is_unseen = |agent: &Agent| agent.gossip().unseen().any(|it| it.member.name.as_str() == name);
+        let is_unseen = |agent: &Agent| agent.gossip().unseen().any(|it| is_member_of(&it.member, name));
         let is_saved = agents.iter().any(|(_, agent)| is_unseen(agent));
         for (config, agent) in agents {
-            let status = agent.gossip().member(name).map(lictor_core::gossip::Member::status);
+            let gossip = agent.gossip();
+            let member = gossip.member(name).or_else(|| gossip.members().find(|it| is_member_of(it, name)));
+            let status = member.map(Member::status);
             require!(
                 status == Some(Status::Failed) || status.is_none() && is_saved,
                 "catalog/no-stale-node",

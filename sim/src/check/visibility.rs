@@ -161,9 +161,9 @@ impl Host {
             // A comparison in the same step can adopt the catalog's tags.
             Some(Row::Service(service)) => {
                 let with_own_tags = |old: &Service| Service { tags: service.tags.clone(), ..old.clone() };
-                service.enable_tag_override
-                    && after.contains_key(key)
-                    && matches!(before.get(key), Some(Row::Service(old)) if with_own_tags(old) == *service)
+                let has_only_new_tags =
+                    matches!(before.get(key), Some(Row::Service(old)) if with_own_tags(old) == *service);
+                exempts(VISIBLE, service.enable_tag_override && after.contains_key(key) && has_only_new_tags)
             }
             None => false,
         };
