@@ -134,6 +134,8 @@ pub struct Executors {
     gates: BTreeMap<Run, Instant>,
     /// The time since which all checks of each host's instance have passed.
     passing_since: BTreeMap<usize, Instant>,
+    /// The starts of the service's checks, keyed by host and the check's address.
+    check_starts: BTreeMap<(usize, &'static str), service::Starts>,
     restrictions: BTreeMap<usize, Restriction>,
     /// The hosts on which the job of another workload may occupy a slot.
     shared_hosts: BTreeSet<usize>,
@@ -373,6 +375,7 @@ impl Executors {
             gated: GatedRollouts::default(),
             gates: BTreeMap::new(),
             passing_since: BTreeMap::new(),
+            check_starts: BTreeMap::new(),
             restrictions: BTreeMap::new(),
             shared_hosts: BTreeSet::new(),
             rollouts,
