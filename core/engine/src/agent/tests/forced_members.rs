@@ -1,7 +1,9 @@
 //! Tests of a server that restarts in the middle of a recovery with `peers.json`.
 
 use super::driver::{Driver, config};
+use crate::disk::state_file::{self, FOLDER};
 use crate::id::{Index, Term};
+use crate::identity::{LOG_ID_FILE, LogId, LogIdFile, LogIdentity, LogOrigin};
 use crate::io::Input;
 use crate::raft::{Configuration, Entry, HardState, MessageKind, Payload, Position};
 use crate::recovery::{PEERS, Recovered};
@@ -60,5 +62,25 @@ fn leader_of_the_current_term_completes_the_recovery() {
         append(&mut server, 3, [recovery_in(3), growth].concat(), 4);
         assert_eq!(**server.agent.raft().membership().latest(), members(3));
         assert!(!server.files.contains_key(PEERS));
+    }
+}
+
+#[test]
+fn recovery_stays_recorded_only_while_the_peers_file_exists() {
+    let name = format!("{FOLDER}{LOG_ID_FILE}");
+    let log = Some(LogIdentity { id: LogId(7), origin: LogOrigin::Founded });
+    let stored = state_file::seal(&LogIdFile { log, is_on_probation: false, recovered_at: Some(Index(1)) });
+    for forced in [Some(members(2)), None] {
+        let is_recovering = forced.is_some();
+        let mut recovered = Recovered { forced, ..Recovered::default() };
+        recovered.log.hard_state = HardState { term: Term(3), vote: None, commit: Index(1) };
+        recovered.log.entries = vec![entry(1, 1, Payload::Configuration(members(5)))];
+        recovered.files.insert(name.clone(), stored.clone().into());
+        let mut server = Driver::start(config(0), recovered);
+        server.input(Input::Timeout);
+
+        let file: LogIdFile = state_file::open(&server.files[&name]).unwrap();
+        assert_eq!(file.recovered_at.is_some(), is_recovering);
+        assert_eq!(file.log.unwrap().id != LogId(7), is_recovering);
     }
 }
