@@ -70,7 +70,9 @@ impl Catalog {
     /// Returns whether a client has deleted the `serfHealth` check of a node whose agent gossip has forgotten. Nothing then
     /// distinguishes the node from an external one.
     fn is_detached(&self, node: &str, observer: &Agent) -> bool {
-        self.detached.contains(&node.to_lowercase())
+        let name = node.to_lowercase();
+        self.agents.contains(&name)
+            && self.detached.contains(&name)
             && observer.gossip().member(node).is_none()
             && observer.store().checks_of(node).all(|check| check.id != SERF_CHECK_ID)
     }
