@@ -287,10 +287,15 @@ impl AccessControl {
             return Ok(());
         }
         // A job's coordinator may destroy its session from another datacenter, whose open calls are not visible here.
-        let has_remote_rival = |before: &State| {
+        // The leader destroys the sessions of a replaced machine without any call.
+        let has_hidden_rival = |before: &State| {
             let Command::DestroySession { id, .. } = command else { return false };
             let session = before.session(*id);
+            let mut replaced = world.hosts.iter().filter(|host| host.started_empty.is_some());
+            let is_orphan =
+                session.is_some_and(|it| replaced.any(|host| host.config.name.eq_ignore_ascii_case(&it.node)));
             world.plan.datacenter.is_some() && session.is_none_or(|session| session.name.starts_with("Remote Exec"))
+                || exempts("access/authorized", is_orphan)
         };
         let model = &world.record.model;
         let steps = model.steps(Index(0), model.applied()).iter().rev();
@@ -298,7 +303,7 @@ impl AccessControl {
             .take_while(|step| world.record.committed_at(step.state.applied) > attempt.invoked)
             .filter(|step| step.command.as_ref() == Some(command))
             .map(|step| step.state.applied)
-            .filter(|index| !has_remote_rival(states_around(world, *index)[0]))
+            .filter(|index| !has_hidden_rival(states_around(world, *index)[0]))
             .try_for_each(|index| self.check_entry(world, attempt, index, command))
     }
 
