@@ -22,7 +22,7 @@
 //! | [`audit`] | the records of the audit log |
 //! | `translate` | **start here**: the steps from a request to a [`Question`] |
 //! | [`routes`], `reference` | the table of all routes, and the reference page and OpenAPI description generated from it |
-//! | `change_stream`, `token_expansion` | the sequences of calls that serve `/v1/changes` and `?expanded` |
+//! | `change_stream`, `token_expansion`, `snapshot_download` | the sequences of calls that serve `/v1/changes`, `?expanded` and a remote snapshot |
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
 //! | `endpoints` | the parsers and JSON encoders for each group of endpoints |
 //! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
@@ -60,6 +60,7 @@ mod respond;
 pub mod response;
 pub mod restrictions;
 pub mod routes;
+mod snapshot_download;
 pub mod timestamp;
 mod token_expansion;
 mod translate;
@@ -76,6 +77,7 @@ pub use lictor_types::path;
 pub use options::{Options, Process, TlsSettings};
 pub use question::{Question, ReadHeaders};
 pub use reference::reference;
+pub use snapshot_download::SnapshotDownload;
 pub use token_expansion::TokenExpansion;
 pub use translate::{Api, Head, Peer, Routed, Translation};
 pub use ui_path::UiPath;

@@ -2,7 +2,8 @@
 //! client agents and agents in other datacenters. Each snapshot must match the committed log. It must also include
 //! every change that clients had seen when the download began.
 
-use lictor_core::api::snapshot::{Piece, Request};
+use lictor_api::SnapshotDownload;
+use lictor_core::api::snapshot::Piece;
 use lictor_core::api::{Read, ReadOptions, Response};
 use lictor_core::id::Index;
 use lictor_core::snapshot::Decoder;
@@ -62,8 +63,7 @@ counts! {
 #[derive(Debug)]
 struct Copy {
     id: Uuid,
-
-    number: u32,
+    download: SnapshotDownload,
     decoder: Decoder,
     /// The lowest index that the snapshot may have.
     low: Option<Index>,
@@ -79,21 +79,23 @@ pub struct Copies {
 impl Copies {
     /// Requests the next chunk of a download.
     fn request(&mut self, copy: Copy) -> Step {
-        let request = Request::Read { id: copy.id, number: copy.number, read: ReadOptions::default() };
+        let request = copy.download.request(ReadOptions::default());
         self.current = Some(copy);
         Ask::new(request).within(TIMEOUT).into()
     }
 
     /// Handles a received chunk. After the last chunk, checks the complete snapshot.
     fn take(&mut self, world: &World, mut copy: Copy, piece: &Piece) -> Result<Option<Step>, String> {
+        if copy.download.accept(piece).is_err() {
+            return Ok(None);
+        }
         let name = format!("snapshot download {} (index {})", copy.id, piece.index);
         let low = copy.low.unwrap_or_default();
         require!(piece.index >= low, "copy/is-current", [], "{name} is stale: clients had already seen index {low}");
         copy.decoder
             .feed(&piece.bytes)
-            .map_err(|why| violation!("copy/chunk-valid", [], "chunk {} of {name} is invalid: {why}", copy.number))?;
+            .map_err(|why| violation!("copy/chunk-valid", [], "a chunk of {name} is invalid: {why}"))?;
         if !piece.is_last {
-            copy.number += 1;
             return Ok(Some(self.request(copy)));
         }
         let saved = copy.decoder.finish().map_err(|why| violation!("copy/readable", [], "{name}: {why}"))?;
@@ -114,7 +116,8 @@ impl Copies {
 impl Traffic for Copies {
     fn next(&mut self, _: &mut World, turn: Turn<'_>) -> Option<Step> {
         self.counts.begun += 1;
-        Some(self.request(Copy { id: turn.rng.uuid(), number: 0, decoder: Decoder::new(), low: None }))
+        let id = turn.rng.uuid();
+        Some(self.request(Copy { id, download: SnapshotDownload::new(id), decoder: Decoder::new(), low: None }))
     }
 
     fn answered(

@@ -1,6 +1,7 @@
 //! Downloads and uploads snapshot images chunk by chunk, for the workloads that save and restore them.
 
 use bytes::Bytes;
+use lictor_api::SnapshotDownload;
 use lictor_core::api::snapshot::{self, Request};
 use lictor_core::api::{Error, ReadOptions, Response};
 use lictor_core::id::Index;
@@ -30,8 +31,8 @@ pub(super) struct Transfer {
     /// The number of the next chunk.
     pub(super) next: u32,
     chunks: Vec<Bytes>,
-    /// For a download, the highest index that clients had seen at its start.
-    floor: Option<Index>,
+    /// A download, with the highest index that clients had seen at its start.
+    download: Option<(SnapshotDownload, Index)>,
 }
 
 /// The result of one step of a [`Transfer`].
@@ -51,37 +52,42 @@ pub(super) enum Progress {
 
 impl Transfer {
     pub(super) fn save(rng: &mut Rng, world: &World) -> Self {
-        Self { id: rng.uuid(), next: 0, chunks: Vec::new(), floor: Some(world.record.reads.highest()) }
+        let id = rng.uuid();
+        let download = Some((SnapshotDownload::new(id), world.record.reads.highest()));
+        Self { id, next: 0, chunks: Vec::new(), download }
     }
 
     pub(super) fn restore(id: Uuid, image: &Bytes, chunk_bytes: usize) -> Self {
         let chunks = image.chunks(chunk_bytes.max(image.len() / MAX_CHUNKS + 1));
-        Self { id, next: 0, chunks: chunks.map(|chunk| image.slice_ref(chunk)).collect(), floor: None }
+        Self { id, next: 0, chunks: chunks.map(|chunk| image.slice_ref(chunk)).collect(), download: None }
     }
 
     pub(super) const fn is_restore(&self) -> bool {
-        self.floor.is_none()
+        self.download.is_none()
     }
 
     /// Returns the next call.
     pub(super) fn step(&self) -> Step {
         let Self { id, next: number, .. } = *self;
-        let request = match self.chunks.get(number as usize).cloned() {
-            _ if !self.is_restore() => Request::Read { id, number, read: ReadOptions::default() },
-            Some(bytes) => Request::Restore { id, step: snapshot::Step::Piece { number, bytes } },
-            None => Request::Restore { id, step: snapshot::Step::Finish { pieces: number } },
+        let request = match (&self.download, self.chunks.get(number as usize).cloned()) {
+            (Some((download, _)), _) => download.request(ReadOptions::default()),
+            (None, Some(bytes)) => Request::Restore { id, step: snapshot::Step::Piece { number, bytes } },
+            (None, None) => Request::Restore { id, step: snapshot::Step::Finish { pieces: number } },
         };
         Step::new(request).direct()
     }
 
     /// Handles the answer to [`Self::step`]. Fails if a downloaded image does not match the model.
     pub(super) fn advance(mut self, world: &World, answer: Answer) -> Result<Progress, String> {
-        match (self.floor, answer) {
-            (Some(floor), Answer::Reply(Ok(Response::SnapshotPiece(read)))) => {
+        match (&mut self.download, answer) {
+            (Some((download, floor)), Answer::Reply(Ok(Response::SnapshotPiece(read)))) => {
+                if download.accept(&read.value).is_err() {
+                    return Ok(Progress::Interrupted);
+                }
                 self.chunks.push(read.value.bytes);
                 if read.value.is_last {
                     let image = self.chunks.concat();
-                    check_image(&image, floor, &world.record.model)?;
+                    check_image(&image, *floor, &world.record.model)?;
                     return Ok(Progress::Saved(image.into()));
                 }
             }

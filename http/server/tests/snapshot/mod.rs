@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lictor_core::api::snapshot::{Image, Request, Step};
+use lictor_core::api::snapshot::{Image, Piece, Request, Step};
 use lictor_core::api::{self, Call, Error, Read, ReadMeta, Reply, Response};
 use lictor_core::id::{Index, Term};
 use lictor_core::raft::{Configuration, Position, SnapshotMeta};
@@ -92,6 +92,26 @@ async fn snapshot_round_trips() {
     }
     assert_eq!(last.1, Step::Finish { pieces: pieces.len() as u32 });
     assert!(state == bytes(&image), "the restored state differs from the image");
+}
+
+#[tokio::test]
+async fn download_restarts_if_a_chunk_comes_from_another_snapshot() {
+    let chunks: Vec<Bytes> = image(vec![Bytes::from_static(b"the end")]).pieces().collect();
+    let calls = AtomicUsize::new(0);
+    let server = Server::start(move |call: Call| {
+        ready(match call.request {
+            api::Request::Snapshot(Request::Read { number, .. }) => {
+                // A former leader answers the second call.
+                let index = Index(if calls.fetch_add(1, Ordering::Relaxed) == 1 { 4 } else { 5 });
+                let bytes = chunks[number as usize].clone();
+                let value = Piece { index, term: Term(2), bytes, is_last: number == 1 };
+                Ok(Response::SnapshotPiece(Read { meta: ReadMeta::default(), value }))
+            }
+            _ => Err(Error::NoStateHere([10, 0, 0, 1].into())),
+        })
+    });
+    let saved = server.client().get("/v1/snapshot").await;
+    assert_eq!(archive::verify(&*saved.body, u64::MAX).unwrap().index, 5);
 }
 
 #[tokio::test]

@@ -7,7 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lictor_core::api::snapshot::{Piece, Request};
+use lictor_api::SnapshotDownload;
+use lictor_core::api::snapshot::Piece;
 use lictor_core::api::{Call, Consistency, Error, Read, ReadOptions, Response};
 use tracing::warn;
 
@@ -54,16 +55,17 @@ enum Failure {
 
 async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backend) -> Result<Read<State>, Failure> {
     let unreadable = |error: io::Error| Failure::Response(refused(&archive::Error::Io(error)));
-    let id = random_id().map_err(unreadable)?;
+    let mut download = SnapshotDownload::new(random_id().map_err(unreadable)?);
     let (sender, file) = spawn_spooler(limits.spool.clone());
-    let (mut number, mut size) = (0, 0);
+    let mut size = 0;
     let (meta, index, term) = loop {
-        let request = Request::Read { id, number, read: read.clone() };
+        let request = download.request(read.clone());
         let piece = match call.call(Call { request: request.into(), ..template.clone() }).await {
             Ok(Response::SnapshotPiece(piece)) => piece,
             Err(error) => return Err(Failure::Call(error)),
             reply => return Err(Failure::Response(response::unexpected(reply))),
         };
+        download.accept(&piece.value).map_err(Failure::Call)?;
         let Read { meta, value: Piece { index, term, bytes, is_last } } = piece;
         size += bytes.len() as u64;
         if size > limits.bytes {
@@ -73,7 +75,6 @@ async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backe
         if sender.send(bytes).await.is_err() || is_last {
             break (meta, index, term);
         }
-        number += 1;
     };
     drop(sender);
     let file = flatten(file.await).map_err(|error| Failure::Response(spool_failed(limits, &error)))?;
