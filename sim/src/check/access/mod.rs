@@ -291,9 +291,9 @@ impl AccessControl {
         let has_hidden_rival = |before: &State| {
             let Command::DestroySession { id, .. } = command else { return false };
             let session = before.session(*id);
-            let mut replaced = world.hosts.iter().filter(|host| host.started_empty.is_some());
+            let mut replaced = world.hosts.iter().enumerate().filter(|(number, host)| host.server != *number);
             let is_orphan =
-                session.is_some_and(|it| replaced.any(|host| host.config.name.eq_ignore_ascii_case(&it.node)));
+                session.is_some_and(|it| replaced.any(|(_, host)| host.config.name.eq_ignore_ascii_case(&it.node)));
             world.plan.datacenter.is_some() && session.is_none_or(|session| session.name.starts_with("Remote Exec"))
                 || exempts("access/authorized", is_orphan)
         };
