@@ -287,15 +287,11 @@ impl AccessControl {
             return Ok(());
         }
         // A job's coordinator may destroy its session from another datacenter, whose open calls are not visible here.
-        // The leader destroys the sessions of a replaced machine without any call.
         let has_hidden_rival = |before: &State| {
             let Command::DestroySession { id, .. } = command else { return false };
             let session = before.session(*id);
-            let mut replaced = world.hosts.iter().enumerate().filter(|(number, host)| host.server != *number);
-            let is_orphan =
-                session.is_some_and(|it| replaced.any(|(_, host)| host.config.name.eq_ignore_ascii_case(&it.node)));
             world.plan.datacenter.is_some() && session.is_none_or(|session| session.name.starts_with("Remote Exec"))
-                || exempts("access/authorized", is_orphan)
+                || exempts("access/authorized", session.is_some_and(|it| is_orphan(world, it)))
         };
         let model = &world.record.model;
         let steps = model.steps(Index(0), model.applied()).iter().rev();
@@ -472,6 +468,18 @@ pub(crate) fn is_denied_while_down(error: &Error) -> bool {
 
 fn recorded_attempt(world: &World, call: &OpenCall) -> Option<Attempt> {
     world.record.shared.lock::<Ledger>().attempt_of(world, call).cloned()
+}
+
+/// Returns whether a session depends on the health of an agent that has been replaced. The leader ends such a session
+/// without any call.
+fn is_orphan(world: &World, session: &session::Session) -> bool {
+    let model = &world.record.model;
+    let Some(node) = model.at(model.log_index(session.create_index)).node(&session.node) else { return false };
+    let mut replacements = world.hosts.iter().enumerate().filter(|(number, host)| host.server != *number);
+    session.checks.iter().any(|check| check == SERF_CHECK_ID)
+        && replacements.any(|(_, host)| {
+            host.config.name.eq_ignore_ascii_case(&node.name) && node.id.parse() != Ok(host.config.id.0)
+        })
 }
 
 /// Returns the model's states before and after a log entry.
