@@ -73,7 +73,7 @@ impl Catalog {
         let name = node.to_lowercase();
         self.agents.contains(&name)
             && self.detached.contains(&name)
-            && observer.gossip().member(node).is_none()
+            && member_of(observer, node).is_none()
             && observer.store().checks_of(node).all(|check| check.id != SERF_CHECK_ID)
     }
 
@@ -88,7 +88,7 @@ impl Catalog {
 /// Returns whether the agent of `node` has left, and the node has another ID and no `serfHealth` check.
 fn is_adopted(node: &str, observer: &Agent) -> bool {
     let store = observer.store();
-    observer.gossip().member(node).is_some_and(|member| {
+    member_of(observer, node).is_some_and(|member| {
         member.status() == Status::Left
             && store.checks_of(node).all(|check| check.id != SERF_CHECK_ID)
             && store.node(node).is_some_and(|row| member.id() != Some(&row.id))
@@ -355,6 +355,12 @@ fn is_member_of(member: &Member, node: &str) -> bool {
     member.name.as_str().eq_ignore_ascii_case(node)
 }
 
+/// Returns the member that an agent's gossip lists for `node`.
+fn member_of<'a>(agent: &'a Agent, node: &str) -> Option<&'a Member> {
+    let gossip = agent.gossip();
+    gossip.member(node).or_else(|| gossip.members().find(|it| is_member_of(it, node)))
+}
+
 /// Checks the catalog nodes whose agent is not running. Each of them must be marked as failed. The node of an agent
 /// that left the cluster must have been removed.
 fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)], is_external: impl Fn(&str) -> bool) -> CheckOutcome {
@@ -365,9 +371,7 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)], is_external: impl
         let is_unseen = |agent: &Agent| agent.gossip().unseen().any(|it| is_member_of(&it.member, name));
         let is_saved = agents.iter().any(|(_, agent)| is_unseen(agent));
         for (config, agent) in agents {
-            let gossip = agent.gossip();
-            let member = gossip.member(name).or_else(|| gossip.members().find(|it| is_member_of(it, name)));
-            let status = member.map(Member::status);
+            let status = member_of(agent, name).map(Member::status);
             require!(
                 status == Some(Status::Failed) || status.is_none() && is_saved,
                 "catalog/no-stale-node",
