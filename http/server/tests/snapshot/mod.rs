@@ -94,24 +94,36 @@ async fn snapshot_round_trips() {
     assert!(state == bytes(&image), "the restored state differs from the image");
 }
 
-#[tokio::test]
-async fn download_restarts_if_a_chunk_comes_from_another_snapshot() {
+/// Starts a client agent's server. A former leader answers the second chunk of the first `mixed` downloads.
+fn server_with_mixed_downloads(mixed: usize) -> Server {
     let chunks: Vec<Bytes> = image(vec![Bytes::from_static(b"the end")]).pieces().collect();
-    let calls = AtomicUsize::new(0);
-    let server = Server::start(move |call: Call| {
+    let downloads = AtomicUsize::new(0);
+    Server::start(move |call: Call| {
         ready(match call.request {
             api::Request::Snapshot(Request::Read { number, .. }) => {
-                // A former leader answers the second call.
-                let index = Index(if calls.fetch_add(1, Ordering::Relaxed) == 1 { 4 } else { 5 });
-                let bytes = chunks[number as usize].clone();
-                let value = Piece { index, term: Term(2), bytes, is_last: number == 1 };
+                let is_last = number == 1;
+                let index = Index(if is_last && downloads.fetch_add(1, Ordering::Relaxed) < mixed { 4 } else { 5 });
+                let value = Piece { index, term: Term(2), bytes: chunks[number as usize].clone(), is_last };
                 Ok(Response::SnapshotPiece(Read { meta: ReadMeta::default(), value }))
             }
             _ => Err(Error::NoStateHere([10, 0, 0, 1].into())),
         })
-    });
+    })
+}
+
+#[tokio::test]
+async fn download_restarts_if_a_chunk_comes_from_another_snapshot() {
+    let server = server_with_mixed_downloads(2);
     let saved = server.client().get("/v1/snapshot").await;
     assert_eq!(archive::verify(&*saved.body, u64::MAX).unwrap().index, 5);
+}
+
+#[tokio::test]
+async fn download_fails_after_three_mixed_attempts() {
+    let server = server_with_mixed_downloads(3);
+    let failed = server.client().get("/v1/snapshot").await;
+    assert!(failed.status >= 500, "{}", failed.status);
+    assert!(failed.text().contains(&Error::SnapshotGone.to_string()), "{}", failed.text());
 }
 
 #[tokio::test]
