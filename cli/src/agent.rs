@@ -9,7 +9,7 @@ pub(crate) use lictor_agent::daemon::{Args, release_kept_sockets};
 
 /// Runs the agent. `matches` is the parsed form of the whole command line.
 pub(crate) fn run(args: Args, matches: &ArgMatches) -> ExitCode {
-    let ignored = matches.subcommand_matches("agent").map(daemon::ignored_options).unwrap_or_default();
+    let ignored = matches.subcommand_matches("agent").map_or_default(daemon::ignored_options);
     crate::allocator::fit_data_limit();
     daemon::run(args, &ignored, crate::allocator::release_memory)
 }

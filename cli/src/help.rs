@@ -116,7 +116,7 @@ fn write_commands(text: &mut String, command: &Command, path: &[String]) {
     let mut rows: Vec<_> = command
         .get_subcommands()
         .filter(|sub| !sub.is_hide_set())
-        .map(|sub| (sub.get_name(), sub.get_about().map(ToString::to_string).unwrap_or_default()))
+        .map(|sub| (sub.get_name(), sub.get_about().map_or_default(ToString::to_string)))
         .collect();
     rows.sort_unstable();
     let width = rows.iter().map(|(name, _)| name.len()).fold(12, usize::max);
@@ -188,7 +188,7 @@ fn write_option(text: &mut String, option: &Arg) {
 }
 
 fn write_description(text: &mut String, arg: &Arg) {
-    for line in arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default().lines() {
+    for line in arg.get_long_help().or(arg.get_help()).map_or_default(ToString::to_string).lines() {
         write_wrapped(text, "      ", line);
     }
 }

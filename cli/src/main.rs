@@ -56,7 +56,7 @@ use lictor_runtime::guard;
 use lictor_test_signals as _;
 
 #[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A cluster engine that implements the Consul HTTP API.
 #[derive(Debug, Parser)]

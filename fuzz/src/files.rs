@@ -174,7 +174,8 @@ fn valid_archive(state: &[u8]) -> std::io::Result<Vec<u8>> {
     let id = Uuid::nil().to_string();
     let meta = archive::Meta { version: archive::VERSION, id, index: 1, term: 1, size: state.len() as u64 };
     let meta = serde_json::to_vec(&meta)?;
-    let sums = format!("{:x}  meta.json\n{:x}  state.bin\n", Sha256::digest(&meta), Sha256::digest(state));
+    let sum = |bytes: &[u8]| data_encoding::HEXLOWER.encode(&Sha256::digest(bytes));
+    let sums = format!("{}  meta.json\n{}  state.bin\n", sum(meta.as_ref()), sum(state));
     let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::none()));
     for (name, content) in [("meta.json", &*meta), ("state.bin", state), ("SHA256SUMS", sums.as_bytes())] {
         let mut header = tar::Header::new_gnu();

@@ -68,7 +68,7 @@ impl ReadSamples {
 
     /// Removes the samples. Returns none if another thread holds the lock, because the agent's thread must not wait.
     pub(crate) fn take(&self) -> Vec<Sample> {
-        self.0.try_lock().map(|mut pending| std::mem::take(&mut *pending)).unwrap_or_default()
+        self.0.try_lock().map_or_default(|mut pending| std::mem::take(&mut *pending))
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn losses(stats: &Stats, column: usize) -> String {
 pub(crate) fn outage(stats: &Stats) -> String {
     let Some(outage) = &stats.impact().longest_outage else { return NO_WRITES.to_owned() };
     let start = outage.start.since(Instant::ZERO).as_secs_f64();
-    let place = outage.datacenter.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
+    let place = outage.datacenter.as_ref().map_or_default(|name| format!(" in {name}"));
     format!("{OUTAGE}: {}, starting at {start:.3} s{place}", span(outage.length))
 }
 

@@ -108,7 +108,7 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
         ));
         return None;
     };
-    let (name, mut sink) = pathless.map(|(name, sink)| (name, sink.clone())).unwrap_or_default();
+    let (name, mut sink) = pathless.map_or_default(|(name, sink)| (name, sink.clone()));
     sink.rotate_bytes.get_or_insert(DEFAULT_FILE_BYTES);
     sink.rotate_max_files.get_or_insert(DEFAULT_FILES_KEPT);
     let path = directory.join(AUDIT_NAME);

@@ -127,7 +127,7 @@ pub fn interpretation(paths: &[PathBuf], format: &str) -> Result<Interpretation,
     Ok(Interpretation {
         given_keys: plan.given.0.given_keys(),
         start_join: plan.start_join,
-        start_join_wan: plan.wan.map(|wan| wan.start_join).unwrap_or_default(),
+        start_join_wan: plan.wan.map_or_default(|wan| wan.start_join),
         has_watch_without_token: plan.given.0.watches.iter().flatten().any(|watch| watch.token.is_none()),
         soa: plan.dns.soa,
         verifies_https: plan.tls.verify_clients,

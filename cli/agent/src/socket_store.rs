@@ -31,7 +31,7 @@ const CLOSE_POLL: Duration = Duration::from_millis(5);
 /// a permission that has been removed from the configuration.
 fn store_name(permissions: SocketPermissions) -> String {
     let SocketPermissions { user, group, mode } = permissions;
-    let [user, group, mode] = [user, group, mode].map(|number| number.map(|it| it.to_string()).unwrap_or_default());
+    let [user, group, mode] = [user, group, mode].map(|number| number.map_or_default(|it| it.to_string()));
     format!("{NAME_PREFIX}.{user}.{group}.{mode}")
 }
 

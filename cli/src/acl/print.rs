@@ -136,7 +136,7 @@ fn list_entry(title: &str, lines: &[String]) -> String {
 
 /// Returns a field's value as a single line, or an empty string if the field is absent.
 pub(super) fn text(field: Option<&String>) -> String {
-    field.map(|field| one_line(field).into_owned()).unwrap_or_default()
+    field.map_or_default(|field| one_line(field).into_owned())
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ pub(super) fn groups(record: &Record) -> Vec<u8> {
     for ((description, output, truncated_node), results) in grouped(keyed) {
         let nodes: Vec<&str> = results.iter().map(|result| result.node.as_str()).collect();
         let longest = results.iter().filter_map(|result| result.took).max();
-        let took = longest.map(|took| format!(" ({:.1}s)", took.as_secs_f64())).unwrap_or_default();
+        let took = longest.map_or_default(|took| format!(" ({:.1}s)", took.as_secs_f64()));
         let _ = writeln!(out, "==> {}{took}", one_line(&format!("{}: {description}", nodes.join(", "))));
         for line in output.split_inclusive(|byte| *byte == b'\n') {
             out.extend_from_slice(b"    ");

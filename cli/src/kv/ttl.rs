@@ -34,7 +34,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     if args.format.is_json() {
         print_json(&found);
     } else {
-        let time = found.expires_after.map(|time| format!(" (expires after {time})")).unwrap_or_default();
+        let time = found.expires_after.map_or_default(|time| format!(" (expires after {time})"));
         say!("{}{}", one_line(found.ttl.as_deref().unwrap_or("none")), one_line(&time));
     }
     Ok(())

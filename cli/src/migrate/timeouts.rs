@@ -20,7 +20,7 @@ const MAX_NAMED: usize = 5;
 /// Adds a note if a check is affected. `settings` is Consul's `DebugConfig`, and `checks` its response to `/v1/agent/checks`.
 /// `local` has the definitions from the agent's files, if the user has passed them.
 pub(super) fn examine(settings: &Value, checks: &Value, local: Option<(&Config, &Takeover)>, report: &mut Report) {
-    let mut names = local.map(|(config, takeover)| in_files(config, takeover)).unwrap_or_default();
+    let mut names = local.map_or_default(|(config, takeover)| in_files(config, takeover));
     if names.is_empty() {
         names = reported(settings, checks);
     }

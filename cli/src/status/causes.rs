@@ -86,7 +86,7 @@ impl Catalog {
             (true, _) => (format!("node {}", check.node), format!("affects {}", first_names(&cause.services))),
             (false, counts) => (
                 format!("{} on {}", check.service_name, first_names(&nodes)),
-                counts.map(|(available, total)| format!("{available} of {total} available")).unwrap_or_default(),
+                counts.map_or_default(|(available, total)| format!("{available} of {total} available")),
             ),
         };
         vec![String::new(), cause.severity.name().to_uppercase(), subject, effect, summary(check)]

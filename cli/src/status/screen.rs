@@ -67,7 +67,7 @@ pub(super) fn servers(cluster: &Cluster) -> (String, Vec<Vec<String>>) {
         Leadership::Lost { voters } => (without_leader(cluster, voters), rows_from_gossip(cluster, Some(voters))),
         Leadership::Unreachable(why) => (without_servers(cluster, why), rows_from_gossip(cluster, None)),
     };
-    let failure = headline(&cluster.warnings).map(|sentence| format!("{sentence} ")).unwrap_or_default();
+    let failure = headline(&cluster.warnings).map_or_default(|sentence| format!("{sentence} "));
     (failure + &summary, rows)
 }
 
@@ -146,7 +146,7 @@ fn rows_from_leader(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String
                 format!("UNHEALTHY: {}", problem.as_deref().unwrap_or("its disk is full or slow"))
             }
             ServerHealth { last_contact, last_index, problem, .. } => {
-                let problem = problem.as_ref().map(|problem| format!("{problem}, ")).unwrap_or_default();
+                let problem = problem.as_ref().map_or_default(|problem| format!("{problem}, "));
                 let last_contact = rounded(last_contact);
                 format!("UNHEALTHY: {problem}last contact {last_contact} ago, {} entries behind", last - last_index)
             }

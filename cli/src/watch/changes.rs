@@ -97,7 +97,7 @@ fn describe_entry(entry: &Entry) -> String {
         Some((text, Some((end, _)))) => format!("{:?}... ({size} bytes)", &text[..end]),
         None => format!("({size} bytes of binary data)"),
     };
-    let lock = entry.session.as_ref().map(|session| format!(" (locked by session {session})")).unwrap_or_default();
+    let lock = entry.session.as_ref().map_or_default(|session| format!(" (locked by session {session})"));
     format!("set key {} = {value}{lock}", entry.key)
 }
 

@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use aes_gcm::aead::AeadInPlace;
+use aes_gcm::aead::AeadInOut;
 use aes_gcm::aead::consts::U12;
 use aes_gcm::aes::Aes192;
 use aes_gcm::{Aes128Gcm, Aes256Gcm, AesGcm, KeyInit, Nonce, Tag};
@@ -89,7 +89,7 @@ impl Key {
     /// Encrypts `text` in place, and returns the authentication tag. The tag covers both `text` and `context`.
     pub(crate) fn encrypt(&self, nonce: [u8; NONCE_BYTES], context: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
         let nonce = Nonce::from(nonce);
-        let tag = with_cipher!(self, cipher => cipher.encrypt_in_place_detached(&nonce, context, text));
+        let tag = with_cipher!(self, cipher => cipher.encrypt_inout_detached(&nonce, context, text.into()));
         // The cipher's limit is 64 GiB.
         tag.expect("a packet is smaller than the cipher's limit for one nonce").into()
     }
@@ -98,7 +98,7 @@ impl Key {
     /// `context`.
     fn decrypt(&self, nonce: [u8; NONCE_BYTES], context: &[u8], text: &mut [u8], tag: [u8; TAG_BYTES]) -> bool {
         let (nonce, tag) = (Nonce::from(nonce), Tag::from(tag));
-        with_cipher!(self, cipher => cipher.decrypt_in_place_detached(&nonce, context, text, &tag)).is_ok()
+        with_cipher!(self, cipher => cipher.decrypt_inout_detached(&nonce, context, text.into(), &tag)).is_ok()
     }
 }
 

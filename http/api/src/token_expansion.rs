@@ -95,7 +95,7 @@ impl<'q> TokenExpansion<'q> {
             let token = Some(first.token.clone().unwrap_or_default());
             return Call { datacenter: None, token, request: agent::Request::AgentInfo.into() };
         };
-        let consistency = first.request.read_options().map(|read| read.consistency).unwrap_or_default();
+        let consistency = first.request.read_options().map_or_default(|read| read.consistency);
         let request =
             api::Request::from(Request::Query { query, read: ReadOptions { consistency, ..ReadOptions::default() } });
         Call { datacenter: self.question.options.acl_datacenter.clone(), token: first.token.clone(), request }

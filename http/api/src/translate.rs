@@ -418,7 +418,7 @@ impl Api {
 /// Returns the response to a browser's forbidden request, with the host name for the log.
 #[cold]
 fn refuse_browser(head: &Head, text: &'static str) -> Box<HttpResponse> {
-    let host = cross_origin::host(&head.headers).map(|host| host.host().to_owned()).unwrap_or_default();
+    let host = cross_origin::host(&head.headers).map_or_default(|host| host.host().to_owned());
     let mut response: HttpResponse = forbidden(text).into_response();
     response.extensions_mut().insert(RefusedBrowser { host, text });
     Box::new(response)

@@ -252,7 +252,7 @@ impl lictor_api::Process for Hooks {
     }
 
     fn statistics(&self) -> Map<String, Value> {
-        self.statistics.as_ref().map(|sections| sections()).unwrap_or_default()
+        self.statistics.as_ref().map_or_default(|sections| sections())
     }
 
     fn allows_remote_scripts(&self) -> Option<bool> {
@@ -272,7 +272,7 @@ impl lictor_api::Process for Hooks {
     }
 
     fn debug_config(&self) -> Map<String, Value> {
-        self.debug_config.as_ref().map(|keys| keys()).unwrap_or_default()
+        self.debug_config.as_ref().map_or_default(|keys| keys())
     }
 }
 

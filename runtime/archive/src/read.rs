@@ -384,9 +384,7 @@ mod tests {
     #[test]
     fn files_are_required_in_order_with_checksums() {
         let meta: &[u8] = br#"{"Version":1,"ID":"x","Index":1,"Term":1,"Size":1}"#;
-        let sums = |meta: &[u8], state: &[u8]| {
-            format!("{:x}  {META}\n{:x}  {STATE}\n", Sha256::digest(meta), Sha256::digest(state))
-        };
+        let sums = |meta: &[u8], state: &[u8]| crate::write::sums_file(&Sha256::digest(meta), &Sha256::digest(state));
         let good = sums(meta, b"s");
         assert!(read_meta(&tar_of(&[(META, meta), (STATE, b"s"), (SUMS, good.as_bytes())])).is_ok());
         type Files<'a> = &'a [(&'a str, &'a [u8])];

@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::time::{Duration, SystemTime};
 
 use bytes::{Buf, Bytes};
+use data_encoding::HEXLOWER;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use lictor_core::api::snapshot::{Image, Pieces};
@@ -63,9 +64,14 @@ pub(super) fn write_files(
             state.length
         )));
     }
-    let sums = format!("{:x}  {META}\n{:x}  {STATE}\n", Sha256::digest(&meta_json), state.hash.finalize());
+    let sums = sums_file(&Sha256::digest(&meta_json), &state.hash.finalize());
     append(&mut tar, SUMS, sums.len() as u64, now, sums.as_bytes())?;
     tar.into_inner()?.finish()?.flush()
+}
+
+/// Returns the file that lists both checksums, in the format of `sha256sum`.
+pub(crate) fn sums_file(meta: &[u8], state: &[u8]) -> String {
+    format!("{}  {META}\n{}  {STATE}\n", HEXLOWER.encode(meta), HEXLOWER.encode(state))
 }
 
 fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, now: Duration, from: impl Read) -> io::Result<()> {

@@ -132,7 +132,7 @@ impl Docker {
                 version.and_then(|version| version.to_str().ok()).map(str::to_owned)
             }
         };
-        Ok(version.map(|version| format!("/v{version}")).unwrap_or_default())
+        Ok(version.map_or_default(|version| format!("/v{version}")))
     }
 
     /// Sends a request and waits for the response headers. Fails unless the status is 2xx.

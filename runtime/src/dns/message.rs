@@ -70,7 +70,7 @@ impl Request {
     }
 
     fn name(&self) -> String {
-        let name = self.0.queries.first().map(|query| query.name.to_ascii()).unwrap_or_default();
+        let name = self.0.queries.first().map_or_default(|query| query.name.to_ascii());
         name.trim_end_matches('.').to_owned()
     }
 
@@ -198,7 +198,7 @@ impl Request {
         let mut response = self.response(code);
         response.metadata.authoritative = is_ours;
         response.metadata.recursion_available = is_ours && !options.recursors.is_empty();
-        let edns = response.edns.take().map(|edns| bytes_of(&WireRecord::from(&edns))).unwrap_or_default();
+        let edns = response.edns.take().map_or_default(|edns| bytes_of(&WireRecord::from(&edns)));
         let (asked, max_bytes) = (self.name(), self.max_bytes(transport));
         let mut writer = Writer::new(bytes_of(&response), &asked, options.writes_out_names, soa);
 

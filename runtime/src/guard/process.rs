@@ -28,7 +28,6 @@ const IGNORED_SIGNALS: [SignalKind; 4] =
 /// guard keeps running until the parent process releases it or exits.
 ///
 /// Standard input must be a socket that is connected to the parent.
-#[must_use]
 pub fn run(arguments: &[OsString]) -> ExitCode {
     let served = tokio::runtime::Builder::new_current_thread()
         .enable_io()

@@ -215,7 +215,7 @@ pub fn nested_ca_files(ca_path: &Path) -> Vec<PathBuf> {
     if listing.directories.is_empty() || !listing.files.iter().all(has_no_certificate) {
         return Vec::new();
     }
-    Nested::new(ca_path, &listing).map(|nested| nested.files).unwrap_or_default()
+    Nested::new(ca_path, &listing).map_or_default(|nested| nested.files)
 }
 
 /// Returns a file below the top level of `ca_path` with a certificate that `roots` lacks. Fails only at a limit.

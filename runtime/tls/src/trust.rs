@@ -142,7 +142,7 @@ pub fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) -> Opti
         webpki::Error::CaUsedAsEndEntity => "is a CA certificate (CA:TRUE), not an end-entity certificate",
         _ => return None,
     };
-    let subject = parsed(certificate).map(|parsed| parsed.subject().to_string()).unwrap_or_default();
+    let subject = parsed(certificate).map_or_default(|parsed| parsed.subject().to_string());
     Some(format!(
         "the certificate of \"{subject}\" {why}. Create a new one with `lictor tls cert create -ca=<CA certificate> \
          -key=<CA key>`, adding -server for a server, -client for a client agent, or -cli for an API client. A service \

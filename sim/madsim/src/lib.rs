@@ -33,7 +33,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs the program.
-#[must_use]
 pub fn main() -> ExitCode {
     out::status(commands::main().unwrap_or_else(|why| {
         complain!("error: {why}");

@@ -210,8 +210,7 @@ impl Writer<'_> {
             Some(rows) => self.catalog.nodes.insert(Name::of(node), Arc::clone(rows)),
             None => self.catalog.nodes.remove(&Name::of(node)),
         };
-        let [mut old, new] =
-            [&old, &new].map(|rows| rows.as_ref().map(|it| it.parts(self.protocol)).unwrap_or_default());
+        let [mut old, new] = [&old, &new].map(|rows| rows.as_ref().map_or_default(|it| it.parts(self.protocol)));
         for (topic, parts) in new {
             if old.remove(&topic) != Some(parts) {
                 self.touch(topic);

@@ -82,7 +82,7 @@ impl Failover {
         {
             return Ok(());
         }
-        let age = response.clone().meta_mut().map(|meta| meta.last_contact).unwrap_or_default();
+        let age = response.clone().meta_mut().map_or_default(|meta| meta.last_contact);
         require!(
             age <= STALENESS,
             "calls/current-server-used",

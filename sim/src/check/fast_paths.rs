@@ -217,7 +217,7 @@ impl Checker for FastPaths {
             "{} returned {error:?} for a call made at {:?}, although {} was the leader throughout",
             name(call.host),
             call.invoked,
-            has_led.map(|(host, _)| name(host).to_string()).unwrap_or_default()
+            has_led.map_or_default(|(host, _)| name(host).to_string())
         );
         Ok(())
     }

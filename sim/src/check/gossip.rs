@@ -110,7 +110,7 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
                 "gossip/suspicion-ends",
                 [Subject::name(name)],
                 "{me} still suspects the running member {name} (the suspicion expires at {})",
-                view.suspicion(name).map(lictor_core::gossip::Suspicion::deadline).unwrap_or_default()
+                view.suspicion(name).map_or_default(lictor_core::gossip::Suspicion::deadline)
             );
         }
         // The last user event is fired only once all agents see each other.

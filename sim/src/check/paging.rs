@@ -97,7 +97,7 @@ fn check_page(world: &World, call: &OpenCall, read: &Read<Box<Page>>, is_narrow:
         name(host),
         page_at(index)
     );
-    let (asked, wait) = call.call.request.read_options().map(|read| (read.index, read.wait)).unwrap_or_default();
+    let (asked, wait) = call.call.request.read_options().map_or_default(|read| (read.index, read.wait));
     if let Some(wait) = wait
         && asked > Index(0)
         && world.leader() == Some(host)

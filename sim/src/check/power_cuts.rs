@@ -127,7 +127,7 @@ impl PowerCuts {
             [Server(target.server), Disk],
             "if {} lost {newest} now, it would refuse to start, although it has an older snapshot: {}",
             name(target.server),
-            refusal.map(|why| why.to_string()).unwrap_or_default()
+            refusal.map_or_default(|why| why.to_string())
         );
         Ok(())
     }

@@ -71,7 +71,7 @@ impl History {
     /// Returns the progress just before `since`, followed by all later changes.
     fn progress_since(&self, since: Instant) -> impl Iterator<Item = Progress> {
         let (before, after) = self.progress.split_at(self.progress.partition_point(|(at, _)| *at < since));
-        let first = before.last().map(|(_, progress)| *progress).unwrap_or_default();
+        let first = before.last().map_or_default(|(_, progress)| *progress);
         std::iter::once(first).chain(after.iter().map(|(_, progress)| *progress))
     }
 }

@@ -356,7 +356,7 @@ impl HostState {
         let Some(raft) = &self.raft else {
             return [if self.is_up { "client agent" } else { "down" }.to_owned(), String::new()];
         };
-        let lease = self.lease.map(|left| format!(", lease {} left", text::span(left))).unwrap_or_default();
+        let lease = self.lease.map_or_default(|left| format!(", lease {} left", text::span(left)));
         [
             format!("{} in term {}{lease}", raft.role, raft.term),
             format!("log {}, durable {}, commit {}", raft.last, raft.durable, raft.commit),

@@ -106,7 +106,7 @@ fn all<T>(records: &[Arc<T>], convert: fn(&T) -> Value) -> Value {
 
 fn entry(entry: &kv::Entry) -> String {
     let (key, created, modified) = (String::from_utf8_lossy(&entry.key), entry.create_index, entry.modify_index);
-    let held = entry.session.map(|holder| format!(" locked={} by {holder}", entry.lock_index)).unwrap_or_default();
+    let held = entry.session.map_or_default(|holder| format!(" locked={} by {holder}", entry.lock_index));
     format!("{key:?} = {} created={created} modified={modified}{held}", value(&entry.value))
 }
 
@@ -125,7 +125,7 @@ fn transaction(outcome: &Outcome) -> String {
             compact(&json!({ kind: record }))
         }
     };
-    let index = outcome.read.as_ref().map(|meta| format!(" index={}", meta.index)).unwrap_or_default();
+    let index = outcome.read.as_ref().map_or_default(|meta| format!(" index={}", meta.index));
     format!("[{}]{index}", outcome.results.iter().map(result).collect::<Vec<_>>().join(", "))
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn name_peers(text: &str, own_datacenter: Option<usize>) -> String {
         let id = part.get(..12).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(0);
         let _ = match ((id >> 32) as usize, (id as u32 as usize).checked_sub(1)) {
             (datacenter @ 1.., Some(host)) if own_datacenter.is_some() => {
-                let datacenter = Some(datacenter).filter(|_| own_datacenter != Some(datacenter));
+                let datacenter = (own_datacenter != Some(datacenter)).then_some(datacenter);
                 write!(named, "{}{}", HostName { host, datacenter }, &part[12..])
             }
             _ => write!(named, "{ZEROS}{part}"),

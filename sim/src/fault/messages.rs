@@ -103,7 +103,7 @@ impl Fault for Intercept {
             Treatment::Hold => format!("arrive {} ms late", self.delay_ms),
             Treatment::Repeat => format!("arrive again after {} ms", self.delay_ms),
         };
-        let scope = host.map(|host| format!(" from and to {}", world.title(host))).unwrap_or_default();
+        let scope = host.map_or_default(|host| format!(" from and to {}", world.title(host)));
         log_fault!(world, Vec::from_iter(host), self.ms, "{} of the {messages}{scope} {fate}", percent(self.share_ppm));
 
         let filter = Filter { message: self.message, host, treatment: self.action, share_ppm: self.share_ppm, delay };

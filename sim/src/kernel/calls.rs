@@ -387,7 +387,7 @@ impl World {
     /// Describes a call's sender, destination and request.
     pub(super) fn describe_call(&self, open: &OpenCall) -> String {
         let (who, OpenCall { host, call, remote, .. }) = (self.describe_caller(open), open);
-        let through = remote.map(|there| format!(", through {}", datacenter_name(there))).unwrap_or_default();
+        let through = remote.map_or_default(|there| format!(", through {}", datacenter_name(there)));
         let token = match &call.token {
             token if *token == self.hosts[*host].config.acl.master_token => String::new(),
             Some(token) => format!(", with the token {token}"),
@@ -420,7 +420,7 @@ impl World {
             }
             _ => None,
         };
-        let index = index.map(|index| format!(" at index {index}")).unwrap_or_default();
+        let index = index.map_or_default(|index| format!(" at index {index}"));
         let took = match self.now.since(open.invoked) {
             Duration::ZERO if ending == Ending::Read => "immediately, without asking another host".to_owned(),
             took => format!("after {}", text::span(took)),
@@ -586,7 +586,7 @@ impl World {
 
 fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String {
     let OpenCall { client, host, invoked, call, floor, .. } = open;
-    let token = call.token.as_ref().map(|token| format!(" with the token {token}")).unwrap_or_default();
+    let token = call.token.as_ref().map_or_default(|token| format!(" with the token {token}"));
     let text = format!(
         "{why}\n    call {id} by client {client} on {}{token} (started at {invoked}, when clients had already seen \
          index {floor}): {} -> {}",

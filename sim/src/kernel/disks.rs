@@ -28,7 +28,7 @@ impl World {
             "{} starts disk write {} (last log entry {})",
             name(host),
             write.seq,
-            self.agent(host).map(|agent| agent.raft().log().last()).unwrap_or_default()
+            self.agent(host).map_or_default(|agent| agent.raft().log().last())
         );
         self.record.raft.writing(self.hosts[host].server, write.seq);
         self.hosts[host].record_write(&write);

@@ -81,7 +81,7 @@ impl World {
             recorder.events[place].kind = Kind::Lock { until: self.now };
         }
         let Some(session) = holder else { return };
-        let owner = owners.get(&session).map(|owner| format!("{owner} with ")).unwrap_or_default();
+        let owner = owners.get(&session).map_or_default(|owner| format!("{owner} with "));
         let text = format!("{:?}{HELD_BY}{owner}session {session} from index {index}", String::from_utf8_lossy(&key));
         locks.insert(key, (session, recorder.events.len()));
         self.push(Kind::Lock { until: Instant::NEVER }, Vec::new(), text);

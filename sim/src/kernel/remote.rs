@@ -159,7 +159,7 @@ impl World {
 
     /// Removes and returns the outgoing parcels.
     pub(crate) fn take_parcels(&mut self) -> Vec<(Destination, Parcel)> {
-        self.remote.as_mut().map(|remote| std::mem::take(&mut remote.parcels)).unwrap_or_default()
+        self.remote.as_mut().map_or_default(|remote| std::mem::take(&mut remote.parcels))
     }
 
     pub(super) fn send_parcel(&mut self, to: Destination, parcel: Parcel) {

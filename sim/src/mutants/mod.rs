@@ -204,7 +204,7 @@ fn print_table(rows: &[(&Mutant, Result<Found, String>)]) {
         };
         let result = match outcome {
             Ok(Found { seed, seconds, found_by, what }) => {
-                let seed = seed.map(|seed| seed.to_string()).unwrap_or_default();
+                let seed = seed.map_or_default(|seed| seed.to_string());
                 format!("{seed} | {seconds:.1} | {found_by} | {}", shorten(what))
             }
             Err(why) => format!(" | | **nothing** | {}", shorten(why)),

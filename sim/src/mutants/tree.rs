@@ -49,7 +49,7 @@ impl Tree {
 
     /// Returns the original content of a file, or an empty string if the file did not exist.
     pub(super) fn text(&self, name: &str) -> String {
-        self.files.get(name).map(|bytes| String::from_utf8_lossy(bytes).into_owned()).unwrap_or_default()
+        self.files.get(name).map_or_default(|bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 
     /// Applies a patch in the scratch directory `folder`, and returns the new contents of the patched files.

@@ -145,7 +145,7 @@ fn build(kind: &Kind, at_ms: u64, settings: &Map<String, Value>) -> Result<Sched
 }
 
 fn settings_of(fault: &ScheduledFault) -> Map<String, Value> {
-    fields_of(fault.fault.to_json()).into_values().next().map(fields_of).unwrap_or_default()
+    fields_of(fault.fault.to_json()).into_values().next().map_or_default(fields_of)
 }
 
 fn read_start(entry: &Node<'_>, origin: Origin) -> Result<u64, String> {

@@ -148,7 +148,7 @@ impl Plan {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (datacenter, plan) in datacenters(self).into_iter().enumerate() {
-            let prefix = datacenter.checked_sub(1).map(|other| format!("wan.others[{other}].")).unwrap_or_default();
+            let prefix = datacenter.checked_sub(1).map_or_default(|other| format!("wan.others[{other}]."));
             for (number, fault) in plan.faults.iter().enumerate().filter(|(_, fault)| fault.at_ms > plan.fault_ms) {
                 warnings.push(format!("{prefix}faults[{number}]: {}", too_late(fault.at_ms, plan, "duration")));
             }
@@ -266,7 +266,7 @@ fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
 /// Checks the plans of all datacenters.
 fn check(plan: &Plan) -> Result<(), String> {
     for (number, plan) in datacenters(plan).into_iter().enumerate() {
-        let prefix = number.checked_sub(1).map(|other| format!("wan.others[{other}]: ")).unwrap_or_default();
+        let prefix = number.checked_sub(1).map_or_default(|other| format!("wan.others[{other}]: "));
         plan.check().map_err(|why| prefix + &node::with_suggestion(&why))?;
     }
     Ok(())

@@ -242,7 +242,7 @@ impl Test {
             }
             return Err(self.explain(&plan, report, &setup));
         }
-        let unwritten = unwritten.lock().map(|keys| keys.first().cloned()).unwrap_or_default();
+        let unwritten = unwritten.lock().map_or_default(|keys| keys.first().cloned());
         let Some(key) = unwritten else { return Ok(summary.stats) };
         let mut why = format!(
             "no run wrote {key:?}, so the invariant on that key was never checked; is the key spelled correctly?"

@@ -268,7 +268,7 @@ fn is_complete(pool: &Gossip, size: usize) -> bool {
 
 /// Returns whether this datacenter's agents know all members of their pools, and would know them after a restart.
 fn is_ready(world: &mut World) -> bool {
-    let directory = world.remote_mut().map(|remote| remote.directory.clone()).unwrap_or_default();
+    let directory = world.remote_mut().map_or_default(|remote| remote.directory.clone());
     let all_servers = directory.concat().len();
     let remote_servers = all_servers.saturating_sub(world.plan.servers());
     let here = world.datacenter_number();

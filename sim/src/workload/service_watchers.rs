@@ -144,7 +144,7 @@ impl Traffic for ServiceWatchers {
             _ if client != host => {
                 let token = world.hosts[host].config.acl.master_token.as_deref();
                 self.had_token[client] = token.and_then(|token| world.agent(host)?.store().token(token)).is_some();
-                let known = service_at(world, host).map(Service::content_hash).unwrap_or_default();
+                let known = service_at(world, host).map_or_default(Service::content_hash);
                 Request::Service { id: ID.to_owned(), known, wait: Some(WAIT) }
             }
             0 => Request::DeregisterService { id: ID.to_owned() },

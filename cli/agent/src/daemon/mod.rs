@@ -96,7 +96,6 @@ struct Startup {
 /// program's allocator return unused memory to the system. The calling program must also be able to run as a [`Guard`]
 /// process. Call this function before starting a thread, because it removes systemd's variables and the secrets
 /// from the environment.
-#[must_use]
 pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCode {
     if init::is_pid_one() {
         return init::run().unwrap_or_else(|why| {

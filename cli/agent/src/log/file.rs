@@ -214,10 +214,10 @@ impl RotatingFile {
 
     /// Returns whether the file ends in the middle of a line. `length` is the file's size in bytes.
     fn is_torn(&self, length: u64) -> bool {
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         length > 0
             && File::open(self.path()).and_then(|file| file.read_exact_at(&mut last, length - 1)).is_ok()
-            && last != [b'\n']
+            && last != *b"\n"
     }
 
     /// Returns the path of the current file.

@@ -427,7 +427,7 @@ fn one(value: impl Into<Value>) -> Vec<Series> {
 }
 
 fn maybe(value: Option<impl Into<Value>>) -> Vec<Series> {
-    value.map(one).unwrap_or_default()
+    value.map_or_default(one)
 }
 
 fn of_server(readings: &Readings<'_>, value: impl Into<Value>) -> Vec<Series> {
@@ -484,7 +484,7 @@ fn followers<V: Into<Value>>(readings: &Readings<'_>, value: fn(&ServerHealth, u
 fn pools(readings: &Readings<'_>, read: fn(&Pool) -> Vec<Series>) -> Vec<Series> {
     let mut all = Vec::new();
     for (name, pool) in [("lan", Some(&readings.agent.lan)), ("wan", readings.agent.wan.as_ref())] {
-        for mut series in pool.map(read).unwrap_or_default() {
+        for mut series in pool.map_or_default(read) {
             series.labels.insert(0, name.to_owned());
             all.push(series);
         }

@@ -145,7 +145,7 @@ impl Plan {
 
     /// Returns the non-empty lists of agents to join at startup, as `(addresses, is_wan)` pairs.
     pub(crate) fn initial_joins(&self) -> impl Iterator<Item = (Vec<String>, bool)> + use<> {
-        let wan = self.wan.as_ref().map(|wan| wan.start_join.clone()).unwrap_or_default();
+        let wan = self.wan.as_ref().map_or_default(|wan| wan.start_join.clone());
         [(self.start_join.clone(), false), (wan, true)].into_iter().filter(|(addresses, _)| !addresses.is_empty())
     }
 

@@ -44,7 +44,7 @@ fn tables() -> String {
         let names = option.get_long().into_iter().chain(option.get_visible_aliases().unwrap_or_default());
         let names: Vec<String> = names.filter(|name| !is_setting(name)).map(|name| format!("-{name}")).collect();
         if !names.is_empty() {
-            let meaning = option.get_help().map(ToString::to_string).unwrap_or_default();
+            let meaning = option.get_help().map_or_default(ToString::to_string);
             text += &row(&[&code(names.iter().map(String::as_str)), &meaning]);
         }
     }

@@ -80,7 +80,7 @@ impl WatchSet {
             // Reuse the last delivered index, so that changing a watch's handler or token does not deliver the same
             // events again.
             let former = removed.iter().position(|watch| watch.definition.subject == definition.subject);
-            let delivered = former.map(|at| removed.remove(at).delivered).unwrap_or_default();
+            let delivered = former.map_or_default(|at| removed.remove(at).delivered);
             let (keep, is_removed) = oneshot::channel();
             let (client, guard) = (self.client.clone(), self.guard.clone());
             let is_stopping = self.is_stopping.subscribe();

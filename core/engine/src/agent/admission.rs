@@ -53,7 +53,7 @@ impl Agent {
         }
         let Envelope { from, address, knows, ref body, .. } = *envelope;
         let own = self.cx.header.cluster;
-        let other = header.map(|header| header.cluster).unwrap_or_default();
+        let other = header.map_or_default(|header| header.cluster);
         let log = header.and_then(|header| header.log.as_ref());
         let is_foreign = own.conflicts_with(other);
         match body {

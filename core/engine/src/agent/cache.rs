@@ -99,7 +99,7 @@ impl ReadCache {
         // Always pass the token explicitly, because an internal call without one would use the agent's token.
         let token = cx.config.acl.is_on().then(|| token.to_owned());
         let mut call = Call { datacenter: request.datacenter.clone(), token, request: request.request.clone() };
-        let read = call.request.read_options_mut().map(std::mem::take).unwrap_or_default();
+        let read = call.request.read_options_mut().map_or_default(std::mem::take);
         let known = blocked_at.unwrap_or(read.index);
         let selection = Selection::take(&mut call.request, request.is_dns());
         let reader = Reader { selection, freshness: request.freshness, is_dns: request.is_dns() };

@@ -152,7 +152,7 @@ impl Agent {
         };
 
         let addresses = self.diagnosis.server_ports.blocked().filter(|_| is_cut_off);
-        let detail = addresses.map(ToString::to_string).unwrap_or_default();
+        let detail = addresses.map_or_default(ToString::to_string);
         Some(Condition { level: Level::Warning, kind, detail })
     }
 

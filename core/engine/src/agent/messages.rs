@@ -44,7 +44,7 @@ impl Agent {
         }
         let remote = origin == Origin::Remote;
         let caller = |origin, id| Caller::Peer { peer: from, address, origin, id, remote, knows };
-        let notes = header.map(|header| header.notes).unwrap_or_default();
+        let notes = header.map_or_default(|header| header.notes);
         let signal = header.and_then(|header| header.signal.as_ref());
         match body {
             // A client agent does not take part in raft or in bootstrapping.

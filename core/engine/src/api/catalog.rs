@@ -67,7 +67,7 @@ impl Service {
     /// Returns the instance's weights for DNS responses.
     #[must_use]
     pub fn weights(&self) -> Weights {
-        self.details.as_ref().map(|details| details.weights).unwrap_or_default()
+        self.details.as_ref().map_or_default(|details| details.weights)
     }
 
     /// Returns a server's instance of the built-in `consul` service. Other servers reach this server at `port`.

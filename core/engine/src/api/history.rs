@@ -125,7 +125,7 @@ impl Request {
     pub fn name(&self) -> &[u8] {
         match self {
             Self::Enable { prefix, .. } | Self::Disable { prefix } => prefix,
-            _ => self.scope().map(|scope| &scope.name()[..]).unwrap_or_default(),
+            _ => self.scope().map_or_default(|scope| &scope.name()[..]),
         }
     }
 

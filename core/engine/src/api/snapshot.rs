@@ -131,7 +131,6 @@ impl Image {
     }
 
     /// Returns an iterator over all chunks.
-    #[must_use]
     pub fn pieces(&self) -> Pieces {
         (self.pieces)()
     }

@@ -41,7 +41,7 @@ impl Names {
     /// Returns the final and the temporary file name of a snapshot taken at `time`. The temporary name is used until
     /// the file is verified.
     pub(super) fn at(&self, time: Duration) -> (String, String) {
-        let id = self.log_id.map(|id| format!("-{id}")).unwrap_or_default();
+        let id = self.log_id.map_or_default(|id| format!("-{id}"));
         let name = format!("{}{:0DIGITS$}{id}{EXTENSION}", self.prefix, time.as_millis());
         let temporary = format!("{name}{TEMPORARY}");
         (name, temporary)

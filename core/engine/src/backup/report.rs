@@ -54,7 +54,7 @@ impl Report {
     }
 
     fn add_within(&self, identity: &mut Identity, limits: &[usize]) {
-        let last_good = self.last_good.map(|time| time.as_millis().to_string()).unwrap_or_default();
+        let last_good = self.last_good.map_or_default(|time| time.as_millis().to_string());
         let cause = self.failure.as_deref().unwrap_or_default();
         for &limit in limits {
             let cause = &cause[..cause.floor_char_boundary(limit)];

@@ -64,7 +64,7 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, address, own, other } = self;
         let role = if other.is_server { "server" } else { "client agent" };
-        let name = name.as_ref().map(|name| format!(" {}", name.escape_debug())).unwrap_or_default();
+        let name = name.as_ref().map_or_default(|name| format!(" {}", name.escape_debug()));
         write!(f, "{role}{name} at {address} belongs to another cluster ({}). ", other.cluster)?;
         write!(f, "This agent's cluster has {}. ", own.cluster)?;
         let (server, client) = if own.is_server { (own, other) } else { (other, own) };

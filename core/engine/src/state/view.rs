@@ -459,7 +459,7 @@ impl View {
             stats.insert("raft".to_owned(), self.raft_stats(now));
             section(&[
                 ("leader", self.is_leader.to_string()),
-                ("leader_addr", self.leader(now).map(|address| address.to_string()).unwrap_or_default()),
+                ("leader_addr", self.leader(now).map_or_default(|address| address.to_string())),
                 ("bootstrap", self.config.settings.bootstrap.to_string()),
                 ("server", "true".to_owned()),
                 ("known_datacenters", self.pool_view.datacenters.len().to_string()),

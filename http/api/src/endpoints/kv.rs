@@ -79,7 +79,7 @@ fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
 
 /// Returns `?separator`. Consul also accepts the misspelling `?seperator`.
 fn separator(params: &Params<'_>) -> Bytes {
-    params.first("separator").or_else(|| params.first("seperator")).map(Bytes::copy_from_slice).unwrap_or_default()
+    params.first("separator").or_else(|| params.first("seperator")).map_or_default(Bytes::copy_from_slice)
 }
 
 /// Parses a request for one entry with its TTL.

@@ -126,7 +126,7 @@ pub(crate) fn top(form: Form<'_>) -> Parsing {
         let caller = |caller: &Caller| {
             let mut row = cost(&caller.cost);
             row["Agent"] = json!(caller.agent);
-            row["AccessorID"] = json!(caller.accessor.map(|id| id.to_string()).unwrap_or_default());
+            row["AccessorID"] = json!(caller.accessor.map_or_default(|id| id.to_string()));
             row["Endpoint"] = json!(caller.endpoint);
             row
         };

@@ -24,7 +24,7 @@ pub(crate) fn ask_peers(form: Form<'_>) -> Parsing {
 
 /// Returns the leader's address, or an empty string if there is no leader.
 pub(crate) fn leader(leader: Option<SocketAddr>) -> String {
-    leader.map(|address| address.to_string()).unwrap_or_default()
+    leader.map_or_default(|address| address.to_string())
 }
 
 #[cfg(test)]

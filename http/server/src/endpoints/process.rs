@@ -18,7 +18,7 @@ use lictor_api::text;
 
 /// Parses the `?loglevel` parameter, which defaults to `INFO`.
 fn level(params: &Params<'_>) -> Result<Level, Refusal> {
-    let name = params.first("loglevel").map(text).unwrap_or_default().to_uppercase();
+    let name = params.first("loglevel").map_or_default(text).to_uppercase();
     match &*name {
         "TRACE" => Ok(Level::TRACE),
         "DEBUG" => Ok(Level::DEBUG),

@@ -11,7 +11,7 @@ use lictor_core::api::acl::{
     self, ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Kind, Link, Policy, Query, Role, RuleSet,
     ServiceIdentity, Token,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use uuid::Uuid;
 
 use super::forms::hidden;
@@ -129,7 +129,7 @@ const fn noun(records: Records) -> &'static str {
 }
 
 /// Renders the buttons that edit and delete a record. Built-in records cannot be deleted.
-fn buttons(place: &Place, records: Records, id: Uuid) -> Markup {
+fn buttons(place: &Place, records: Records, id: Uuid) -> Html {
     let effect = match records {
         Records::Tokens => {
             "Every request with this token will be rejected, including yours if you are signed in with it."
@@ -191,7 +191,7 @@ fn describe_service(ServiceIdentity { name, datacenters }: &ServiceIdentity) -> 
 /// Returns the summaries of the records, sorted by name.
 fn summaries(all: &acl::Records) -> Vec<Summary> {
     let of_token = |token: &Token| {
-        let mut notes = token.details.as_ref().map(|details| describe_grants(&details.grants)).unwrap_or_default();
+        let mut notes = token.details.as_ref().map_or_default(|details| describe_grants(&details.grants));
         match token.kind {
             Kind::Management => notes.insert(0, "unrestricted access".to_owned()),
             Kind::Client if !token.rules.trim().is_empty() => notes.push("legacy rules".to_owned()),
@@ -264,15 +264,14 @@ fn sources_of(all: &acl::Records, id: Uuid) -> Option<(Grants, Option<RuleSet>)>
                 Kind::Management => RuleSet::for_everything("write"),
                 Kind::Client => RuleSet { text: token.rules.clone(), syntax: token.syntax, datacenters: Vec::new() },
             };
-            Some((token.details.as_ref().map(|details| details.grants.clone()).unwrap_or_default(), Some(own)))
+            Some((token.details.as_ref().map_or_default(|details| details.grants.clone()), Some(own)))
         }
         _ => None,
     }
 }
 
 fn token(place: &Place, token: &Token) -> Content {
-    let time_of_day =
-        |since_1970: Duration| SystemTime::UNIX_EPOCH.checked_add(since_1970).map(time).unwrap_or_default();
+    let time_of_day = |since_1970: Duration| SystemTime::UNIX_EPOCH.checked_add(since_1970).map_or_default(time);
     let body = html! {
         dl {
             (fact("Accessor", html! { code { (token.accessor().to_string()) } }))
@@ -320,14 +319,14 @@ fn role(place: &Place, role: &Role) -> Content {
     Content::new(&role.name, &html! { (facts) (buttons(place, Records::Roles, role.id)) })
 }
 
-fn described(id: Uuid, description: &str, facts: &Markup) -> Markup {
+fn described(id: Uuid, description: &str, facts: &Html) -> Html {
     html! {
         @if !description.is_empty() { p.lead { (name(description)) } }
         dl { (fact("ID", html! { code { (id.to_string()) } })) (facts) }
     }
 }
 
-fn grants(place: &Place, grants: &Grants) -> Markup {
+fn grants(place: &Place, grants: &Grants) -> Html {
     let links = |records: Records, links: &[Link]| {
         let all = html! {
             @for (position, one) in links.iter().take(ROWS).enumerate() {
@@ -348,6 +347,6 @@ fn grants(place: &Place, grants: &Grants) -> Markup {
     }
 }
 
-fn rules(text: &str) -> Markup {
+fn rules(text: &str) -> Html {
     html! { @if !text.trim().is_empty() { h2 { "Rules" } pre { (clip(text.trim(), RULES_BYTES)) } } }
 }

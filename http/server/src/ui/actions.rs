@@ -13,7 +13,7 @@ use lictor_core::api::operator::{self, ServerHealth};
 use lictor_core::api::{ReadOptions, Request, Response, health};
 use lictor_core::id::PeerId;
 use lictor_core::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::forms::{self, Form, Submitted, conflict, done, hidden, hidden_name};
 use super::reader::{Failure, Reader, Visitor};
@@ -53,7 +53,7 @@ struct Target {
 }
 
 impl Target {
-    fn fields(&self, action: &str) -> Markup {
+    fn fields(&self, action: &str) -> Html {
         html! { (hidden("do", action)) (hidden_name("node", &self.node)) (hidden_name("service", &self.service)) }
     }
 
@@ -76,7 +76,7 @@ impl Target {
         catalog::Request::Deregister(Deregistration { node: self.node.clone(), service_id, check_id }).into()
     }
 
-    fn maintenance_button(&self, reader: &Reader<'_>, checks: &[Arc<Check>]) -> Markup {
+    fn maintenance_button(&self, reader: &Reader<'_>, checks: &[Arc<Check>]) -> Html {
         let id = self.maintenance_check();
         if checks.iter().any(|check| check.id.eq_ignore_ascii_case(&id)) {
             let effect = format!("Clients will be sent to {} again if its checks pass.", self.label());
@@ -92,7 +92,7 @@ impl Target {
     }
 
     /// Renders the CLI commands for this target. The user can run them on the agent that owns the target.
-    fn instructions(&self) -> Markup {
+    fn instructions(&self) -> Html {
         let service = format!("'{}'", name(&self.service).replace('\'', r"'\''"));
         html! {
             details.confirm name="confirm" {
@@ -117,7 +117,7 @@ impl Target {
 }
 
 /// Renders the action buttons for a node. `checks` are the node's health checks.
-pub(super) fn of_node(reader: &Reader<'_>, node: &Node, checks: &[Arc<Check>]) -> Markup {
+pub(super) fn of_node(reader: &Reader<'_>, node: &Node, checks: &[Arc<Check>]) -> Html {
     let target = Target { node: node.name.clone(), service: String::new() };
     match Owner::of(reader.visitor, &node.name, checks) {
         Owner::ThisAgent => target.maintenance_button(reader, checks),
@@ -139,7 +139,7 @@ pub(super) fn of_node(reader: &Reader<'_>, node: &Node, checks: &[Arc<Check>]) -
 
 /// Renders the action buttons for a service instance. The built-in server service has no actions, because the leader
 /// maintains it.
-pub(super) fn of_instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
+pub(super) fn of_instance(reader: &Reader<'_>, instance: &Instance) -> Html {
     if instance.service.id == SERVER_SERVICE {
         return html! {};
     }
@@ -162,7 +162,7 @@ pub(super) fn of_instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
 
 /// Renders the button that transfers leadership to `server`, if that server is a healthy voter and not already the
 /// leader.
-pub(super) fn of_server(reader: &Reader<'_>, server: &ServerHealth) -> Markup {
+pub(super) fn of_server(reader: &Reader<'_>, server: &ServerHealth) -> Html {
     if server.leader || !server.voter || !server.healthy {
         return html! {};
     }
@@ -173,11 +173,11 @@ pub(super) fn of_server(reader: &Reader<'_>, server: &ServerHealth) -> Markup {
 }
 
 /// Renders a button that forces a failed member to leave. Renders nothing for other members.
-pub(super) fn of_member(reader: &Reader<'_>, member: &Member) -> Markup {
+pub(super) fn of_member(reader: &Reader<'_>, member: &Member) -> Html {
     html! { @if member.status == MemberStatus::Failed { (force_leave_button(reader, &member.name)) } }
 }
 
-fn force_leave_button(reader: &Reader<'_>, node: &str) -> Markup {
+fn force_leave_button(reader: &Reader<'_>, node: &str) -> Html {
     let effect = format!(
         "This sets the status of {} to “left” and removes the node and its services from the catalog. If the node is \
          a server, it also loses its vote. The agent can join again later.",

@@ -2,7 +2,7 @@
 
 use lictor_api::text;
 use lictor_core::api::activity::{Activity, Event, Kind, Subject};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::Status;
 use super::reader::{Failure, Reader};
@@ -61,7 +61,7 @@ pub(super) fn merge_jobs(events: &mut Vec<Event>) {
 }
 
 /// Renders a sentence that says which time period the events cover.
-fn scope(activity: &Activity) -> Markup {
+fn scope(activity: &Activity) -> Html {
     html! {
         "The latest events that one server has recorded since that server started"
         @if let Some(since) = activity.recorded_since { " (" (epoch_time(since)) ")" } "."
@@ -69,7 +69,7 @@ fn scope(activity: &Activity) -> Markup {
 }
 
 /// Renders a list of events.
-pub(super) fn events(place: &Place, events: &[Event]) -> Markup {
+pub(super) fn events(place: &Place, events: &[Event]) -> Html {
     html! {
         ul.events {
             @for event in events {
@@ -86,7 +86,7 @@ pub(super) fn events(place: &Place, events: &[Event]) -> Markup {
 
 /// Describes an event. Returns the health status after the event, and a sentence about the event. The status is `None`
 /// if the event is not about health.
-fn describe(place: &Place, event: &Event) -> (Option<Status>, Markup) {
+fn describe(place: &Place, event: &Event) -> (Option<Status>, Html) {
     let node = link(&place.node(&event.node), &event.node);
     let owner = html! {
         @if event.service.is_empty() { "Node " } @else { (link(&place.service(&event.service), &event.service)) " on " } (node)

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use lictor_core::api::agent::{Member, MemberStatus};
 use lictor_core::api::operator::{Health, ServerHealth, Writes};
 use lictor_core::status::{self, Warning};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::Status;
 use super::reader::{Reader, Visitor};
@@ -44,7 +44,7 @@ impl<'b> Banner<'b> {
         Self { visitor, may_ask_autopilot: true, reads_statistics: true, has_stopped: false }
     }
 
-    pub(super) async fn render(&mut self) -> Markup {
+    pub(super) async fn render(&mut self) -> Html {
         let reader = Reader::new(self.visitor);
         let (Verdict { status, finding, consequence }, culprits) = self.assess(&reader).await;
         html! {
@@ -62,7 +62,7 @@ impl<'b> Banner<'b> {
     }
 
     /// Returns the banner's status and text, and a description of each unhealthy server.
-    async fn assess(&mut self, reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
+    async fn assess(&mut self, reader: &Reader<'_>) -> (Verdict, Vec<Html>) {
         self.has_stopped = false;
         let (finding, consequence) = match reader.leader().await {
             Err(_) if !self.visitor.is_local() => {
@@ -98,7 +98,7 @@ impl<'b> Banner<'b> {
     }
 }
 
-fn by_autopilot(health: &Health, warnings: &[Warning]) -> (Verdict, Vec<Markup>) {
+fn by_autopilot(health: &Health, warnings: &[Warning]) -> (Verdict, Vec<Html>) {
     let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
     let culprits =
         unhealthy.iter().map(|server| html! { (name(&server_name(server))) ", " (describe_problem(server)) }).collect();
@@ -113,7 +113,7 @@ fn by_autopilot(health: &Health, warnings: &[Warning]) -> (Verdict, Vec<Markup>)
 
 /// Derives the banner's status and text from the gossip status of the voters. This needs no `operator` permission, but
 /// gossip does not show whether writes are working.
-async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
+async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Html>) {
     let (voters, servers) = tokio::join!(reader.voters(), servers_in_pool(reader));
     // Without the `operator` permission, the voters' IDs are unknown.
     let member_at = |address: &SocketAddr| {
@@ -150,7 +150,7 @@ impl Verdict {
             (_, 1) => format!("1 of {servers} servers is not healthy."),
             _ => format!("{unhealthy} of {servers} servers are not healthy."),
         };
-        let finding = verdict.headline.map(|headline| format!("{headline} ")).unwrap_or_default() + &finding;
+        let finding = verdict.headline.map_or_default(|headline| format!("{headline} ")) + &finding;
 
         let status = match (tolerance, unhealthy) {
             _ if verdict.writes != Writes::Working || verdict.refuses_keys => Status::Critical,
@@ -171,7 +171,7 @@ async fn servers_in_pool(reader: &Reader<'_>) -> Vec<Member> {
     reader.members(false).await.unwrap_or_default().into_iter().filter(is_server).collect()
 }
 
-fn not_responding(server: &Member) -> Markup {
+fn not_responding(server: &Member) -> Html {
     html! { (name(&server.name)) " is not responding" }
 }
 
@@ -189,7 +189,7 @@ fn server_name(server: &ServerHealth) -> String {
 }
 
 /// Renders the reason why autopilot considers a server unhealthy, and the time at which the problem began.
-pub(super) fn describe_problem(server: &ServerHealth) -> Markup {
+pub(super) fn describe_problem(server: &ServerHealth) -> Html {
     let what = server.problem.map_or_else(|| "not healthy".to_owned(), |problem| problem.to_string());
     let since = SystemTime::now().checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
     // A new leader measures this time from its election, so the problem may be older.

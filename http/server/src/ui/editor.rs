@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use lictor_api::text;
 use lictor_core::api::kv::{Entry, Key};
 use lictor_core::id::Index;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 use warp::http::StatusCode;
 
@@ -134,7 +134,7 @@ impl Draft {
 
     /// Renders a notice that explains why the draft was not saved. `conflict` is the explanation to show if a
     /// check-and-set failed.
-    fn notice(&self, conflict: &Markup) -> Markup {
+    fn notice(&self, conflict: &Html) -> Html {
         match &self.hold {
             Hold::Review => html! {},
             Hold::InvalidSyntax(why) => forms::unsaved(&forms::invalid(format!("the value is {why}"))),
@@ -145,7 +145,7 @@ impl Draft {
 }
 
 /// Renders the form for a new key, whose name is prefilled with `prefix`.
-pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) -> Markup {
+pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) -> Html {
     let key = draft.map_or(prefix, |draft| &draft.key);
     let name = forms::text_field("key", "Key", &text(key), "Slashes separate folders.");
     let empty = Edit::default();
@@ -155,7 +155,7 @@ pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) ->
 }
 
 /// Renders the editor for a key. `entry` is `None` if the key does not exist.
-pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Option<&Draft>) -> Markup {
+pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Option<&Draft>) -> Html {
     let fresh = |edit: &Edit, action| Editor { place, key, edit, draft: None }.render(&html! {}, action);
     match (entry, draft) {
         (_, Some(draft)) => match draft.hold {
@@ -185,7 +185,7 @@ pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Op
 }
 
 /// Renders the editor with the submitted contents.
-pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
+pub(super) fn for_draft(place: &Place, draft: &Draft) -> Html {
     let editor = Editor { place, key: &draft.key, edit: &draft.edit, draft: Some(draft) };
     html! { (draft.notice(&html! { "someone else has changed this key." })) (editor.render(&html! {}, "Save")) }
 }
@@ -193,7 +193,7 @@ pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
 /// Renders an edit conflict: a diff between the stored value and the user's draft, followed by the editor form. The
 /// form carries the key's current modify index, so that saving again can succeed. No other page updates a draft's
 /// index, so the user always sees the stored value before overwriting it.
-fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
+fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Html {
     let (index, flags) = entry.map_or((Index(0), draft.edit.flags), |entry| (entry.modify_index, entry.flags));
     let edit = Edit { flags, index, ..draft.edit.clone() };
     let editor = Editor { place, key: &draft.key, edit: &edit, draft: Some(draft) };
@@ -219,7 +219,7 @@ struct Editor<'e> {
 
 impl Editor<'_> {
     /// Renders the form. `name` is the markup shown above the value, and `action` is the label of the main button.
-    fn render(&self, name: &Markup, action: &str) -> Markup {
+    fn render(&self, name: &Html, action: &str) -> Html {
         let Self { place, key, edit, draft } = *self;
         let label = if draft.is_some() { "Your value" } else { "Value" };
         let fields = html! {
@@ -246,7 +246,7 @@ impl Editor<'_> {
 }
 
 /// Renders a hex dump of the start of a value.
-pub(super) fn dump(value: &[u8]) -> Markup {
+pub(super) fn dump(value: &[u8]) -> Html {
     let mut lines = String::new();
     for line in value[..value.len().min(DUMPED_BYTES)].chunks(16) {
         let hex: Vec<_> = line.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,7 +1,7 @@
 //! Renders the search page, which searches services, nodes and keys together.
 
 use lictor_core::api::kv::Key;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::reader::{Failure, Reader};
 use super::urls::{Page, Place};
@@ -42,7 +42,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
 
 /// Renders the first search results for one kind of object. If there are more results, adds a link to `all`, the page
 /// with the full list.
-fn results(place: &Place, title: &str, all: Page, rows: impl ExactSizeIterator<Item = Row>) -> Markup {
+fn results(place: &Place, title: &str, all: Page, rows: impl ExactSizeIterator<Item = Row>) -> Html {
     let total = rows.len();
     html! {
         @if total > 0 { (heading(title, total)) (list(&rows.take(RESULTS).collect::<Vec<_>>())) }

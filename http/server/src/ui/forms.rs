@@ -4,7 +4,7 @@
 use lictor_api::params::Params;
 use lictor_api::path;
 use lictor_core::api::{Request, Response, session};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use warp::http::StatusCode;
 
 use super::frame::Flash;
@@ -129,7 +129,7 @@ fn sentence(failure: &Failure) -> String {
 
 /// Renders a notice that explains why a form was not saved. Server errors get different wording, because the write may
 /// still have been applied.
-pub(super) fn unsaved(failure: &Failure) -> Markup {
+pub(super) fn unsaved(failure: &Failure) -> Html {
     let verdict = if failure.status().is_server_error() { "Saving failed: " } else { "Not saved: " };
     html! { p.notice.bad role="alert" { strong { (verdict) } (sentence(failure)) } }
 }
@@ -164,18 +164,18 @@ pub(super) fn confirmation(what: &[u8]) -> Option<&'static str> {
 }
 
 /// Renders a hidden field.
-pub(super) fn hidden(name: &str, value: impl Render) -> Markup {
+pub(super) fn hidden(name: &str, value: impl ToHtml) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
 /// Renders a hidden field whose value is a user-supplied name. The name is percent-encoded, because browsers alter line
 /// breaks in fields.
-pub(super) fn hidden_name(field: &str, name: &str) -> Markup {
+pub(super) fn hidden_name(field: &str, name: &str) -> Html {
     hidden(field, path::encode(name.as_bytes()))
 }
 
 /// Renders a labelled text area. A non-empty `hint` is shown below the text area.
-pub(super) fn text_area(name: &str, label: &str, text: &str, rows: usize, hint: &str) -> Markup {
+pub(super) fn text_area(name: &str, label: &str, text: &str, rows: usize, hint: &str) -> Html {
     let described = (!hint.is_empty()).then(|| format!("{name}-hint"));
     html! {
         label for=(name) { (label) }
@@ -188,7 +188,7 @@ pub(super) fn text_area(name: &str, label: &str, text: &str, rows: usize, hint: 
 }
 
 /// Renders a labelled one-line field. A non-empty `hint` is shown below the field.
-pub(super) fn text_field(name: &str, label: &str, text: &str, hint: &str) -> Markup {
+pub(super) fn text_field(name: &str, label: &str, text: &str, hint: &str) -> Html {
     let described = (!hint.is_empty()).then(|| format!("{name}-hint"));
     html! {
         label for=(name) { (label) }
@@ -200,6 +200,6 @@ pub(super) fn text_field(name: &str, label: &str, text: &str, hint: &str) -> Mar
 
 /// Renders an editable form. Live updates do not replace the form if the user has typed in it or if `is_unsaved` is
 /// set.
-pub(super) fn draft_form(place: &Place, is_unsaved: bool, fields: &Markup) -> Markup {
+pub(super) fn draft_form(place: &Place, is_unsaved: bool, fields: &Html) -> Html {
     html! { form #editor method="post" action=(place) data-unsaved[is_unsaved] { (fields) } }
 }

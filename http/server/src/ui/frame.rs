@@ -2,7 +2,7 @@
 //! `#flash` and `#main` with their new versions from the response.
 
 use lictor_core::api::kv::Key;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use warp::http::StatusCode;
 
 use super::live::Cursor;
@@ -33,10 +33,10 @@ impl Flash {
 pub(super) fn document(
     visitor: Visitor<'_>,
     page: &Rendered,
-    banner: &Markup,
+    banner: &Html,
     flash: Option<&Flash>,
     cursor: Cursor,
-) -> Markup {
+) -> Html {
     let (ui, root) = (visitor.ui, &visitor.place.root);
     let head = html! {
         meta charset="utf-8";
@@ -76,28 +76,28 @@ pub(super) fn document(
 }
 
 /// Renders the long-poll response that replaces the banner.
-pub(super) fn banner_update(banner: &Markup, cursor: Cursor) -> Markup {
+pub(super) fn banner_update(banner: &Html, cursor: Cursor) -> Html {
     html_of(&html! {}, &html! { div #banner role="status" { (banner) } }, cursor)
 }
 
 /// Renders the long-poll response that replaces the navigation bar and the main content.
-pub(super) fn page_update(page: &Rendered, cursor: Cursor) -> Markup {
+pub(super) fn page_update(page: &Rendered, cursor: Cursor) -> Html {
     html_of(&title(page), &html! { div #bar { (page.bar) } main #main tabindex="-1" { (page.content.body) } }, cursor)
 }
 
-fn html_of(head: &Markup, body: &Markup, cursor: Cursor) -> Markup {
+fn html_of(head: &Html, body: &Html, cursor: Cursor) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" data-version=(*VERSION) data-cursor=(cursor.to_string()) { head { (head) } body { (body) } }
     }
 }
 
-fn title(page: &Rendered) -> Markup {
+fn title(page: &Rendered) -> Html {
     html! { title { (page.content.title) " – Lictor" } }
 }
 
 /// Renders the navigation bar: the datacenters, the sections, the search field and the name of the `token`.
-pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>, datacenters: &[String]) -> Markup {
+pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>, datacenters: &[String]) -> Html {
     let place = visitor.place;
     let section = section_of(&place.page);
     let access = ("Access", Page::Access(Records::Tokens, None));

@@ -8,7 +8,7 @@ use lictor_core::api::activity::Activity;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::causes::{Fault, Severity, summary};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::reader::Reader;
 use super::widgets::{clip, epoch_time, name};
@@ -75,7 +75,7 @@ impl Status {
     }
 
     /// Renders the status icon. The icons differ in shape as well as in colour.
-    pub(super) fn icon(self) -> Markup {
+    pub(super) fn icon(self) -> Html {
         let label = match self {
             Self::Critical => "critical",
             Self::Warning => "warning",
@@ -98,7 +98,7 @@ impl Status {
     }
 
     /// Renders the status icon together with its label.
-    pub(super) fn badge(self) -> Markup {
+    pub(super) fn badge(self) -> Html {
         html! { span.badge.(self.class()) { span.icon.(self.class()) aria-hidden="true" {} " " span.word { (self.state()) } } }
     }
 }
@@ -137,12 +137,12 @@ impl Onsets {
     /// Reads the times of the status changes from a server. If the read fails, the result is empty and the page shows
     /// its checks without times.
     pub(super) async fn read(reader: &Reader<'_>) -> Self {
-        reader.activity(0, true).await.map(|activity| Self::of(&activity)).unwrap_or_default()
+        reader.activity(0, true).await.map_or_default(|activity| Self::of(&activity))
     }
 
     /// Renders "since" and the earliest time at which one of `checks` entered its current status. Renders nothing
     /// unless that time is known for every check.
-    pub(super) fn since(&self, checks: &[Arc<Check>]) -> Markup {
+    pub(super) fn since(&self, checks: &[Arc<Check>]) -> Html {
         let times = checks.iter().map(|it| self.0.get(&(it.node.clone(), it.id.clone(), it.status.clone())));
         // `None` sorts first, so one unknown time makes the minimum unknown.
         html! { @if let Some(earliest) = times.min().flatten() { "since " (epoch_time(*earliest)) } }
@@ -176,7 +176,7 @@ impl<'c> Checks<'c> {
     }
 
     /// Renders one check. The markup in `owner` is placed before the check's name.
-    pub(super) fn render(&self, check: &Arc<Check>, onsets: &Onsets, owner: &Markup) -> Markup {
+    pub(super) fn render(&self, check: &Arc<Check>, onsets: &Onsets, owner: &Html) -> Html {
         let is_outdated = self.is_dead && Fault::of(check).is_none_or(|fault| fault > Fault::Maintenance);
         let status = if is_outdated { Status::Unchecked } else { Status::of(check) };
         html! {
@@ -200,13 +200,13 @@ pub(super) fn title(check: &Check) -> String {
 }
 
 /// Renders a check's output as text.
-pub(super) fn full_output(check: &Check) -> Markup {
+pub(super) fn full_output(check: &Check) -> Html {
     html! { pre { (clip(check.output.trim(), OUTPUT_BYTES)) } }
 }
 
 /// Renders a check's output. The output is normally collapsed, but a single short line from a failing check is shown
 /// directly.
-fn output(check: &Check, status: Status) -> Markup {
+fn output(check: &Check, status: Status) -> Html {
     let (text, is_failing) = (check.output.trim(), status <= Status::Warning);
     html! {
         @if text.is_empty() {

@@ -9,7 +9,7 @@ use lictor_core::api::kv::{self, Entry, Key, PutMode};
 use lictor_core::api::{Consistency, Error, ReadOptions, Response};
 use lictor_core::duration;
 use lictor_core::id::Index;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::editor::{self, Draft, Edit, Hold};
 use super::forms::{self, Form, Submitted, hidden};
@@ -219,7 +219,7 @@ pub(super) async fn search(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Key>
 }
 
 /// Renders the breadcrumbs: links to a folder and its ancestors.
-fn crumbs(place: &Place, prefix: &Key) -> Markup {
+fn crumbs(place: &Place, prefix: &Key) -> Html {
     let ends: Vec<_> =
         prefix.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(slash, _)| slash + 1).collect();
     let ends = &ends[ends.len().saturating_sub(CRUMBS)..];
@@ -234,7 +234,7 @@ fn crumbs(place: &Place, prefix: &Key) -> Markup {
     }
 }
 
-async fn facts(reader: &Reader<'_>, entry: &Entry) -> Markup {
+async fn facts(reader: &Reader<'_>, entry: &Entry) -> Html {
     let holder = match entry.session {
         Some(id) => {
             Some(locks::holder(reader.place, id, reader.session(id.to_string()).await.ok().flatten().as_deref()))

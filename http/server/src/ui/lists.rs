@@ -1,6 +1,6 @@
 //! Renders the controls of the lists of services, instances and nodes: the state filter and the sortable column headers.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::Status;
 use super::urls::Place;
@@ -30,7 +30,7 @@ pub(super) fn order(place: &Place) -> (&str, bool) {
 /// Filters and orders `rows` according to the URL in `place`. Returns the controls to show above the list.
 ///
 /// This function can sort only by state. For any other column, the caller must pass `rows` in ascending order.
-pub(super) fn select<T>(place: &Place, label: &str, rows: &mut Vec<(Status, T)>) -> Markup {
+pub(super) fn select<T>(place: &Place, label: &str, rows: &mut Vec<(Status, T)>) -> Html {
     let chosen = STATES.iter().find(|(value, ..)| *value == place.state);
     let link = |value: &str, label: &str, count: usize| {
         let is_current = chosen.map_or("", |(value, ..)| *value) == value;
@@ -58,7 +58,7 @@ pub(super) fn select<T>(place: &Place, label: &str, rows: &mut Vec<(Status, T)>)
 }
 
 /// Renders a sortable table. Each column header is a link that sorts the table by that column.
-pub(super) fn sortable(place: &Place, label: &str, columns: &[Column], rows: &Markup) -> Markup {
+pub(super) fn sortable(place: &Place, label: &str, columns: &[Column], rows: &Html) -> Html {
     let (sorted_by, is_descending) = order(place);
     let headers = html! {
         @for &(title, value) in columns {

@@ -8,7 +8,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use maud::Markup;
+use maud::Html;
 use tokio::time::sleep;
 use warp::http::HeaderMap;
 
@@ -33,7 +33,7 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    pub(super) fn new(banner: &Markup, page: &Rendered) -> Self {
+    pub(super) fn new(banner: &Html, page: &Rendered) -> Self {
         Self::default().with_banner(banner).with_page(page)
     }
 
@@ -45,13 +45,17 @@ impl Cursor {
         Some(Self { banner: next(), page: next(), cooldown_end_ms: next() })
     }
 
-    fn with_banner(self, banner: &Markup) -> Self {
-        Self { banner: digest(&banner.0), ..self }
+    fn with_banner(self, banner: &Html) -> Self {
+        Self { banner: digest(&banner.clone().into_string()), ..self }
     }
 
     fn with_page(self, page: &Rendered) -> Self {
         let cooldown_end_ms = u64::try_from((time_of_day() + page.cooldown).as_millis()).unwrap_or(0);
-        Self { page: digest(&(&page.bar.0, &page.content.body.0)), cooldown_end_ms, ..self }
+        Self {
+            page: digest(&[&page.bar, &page.content.body].map(|html| html.clone().into_string())),
+            cooldown_end_ms,
+            ..self
+        }
     }
 
     /// Returns the time left until the page may be rendered again.
@@ -72,7 +76,7 @@ fn time_of_day() -> Duration {
 
 /// Waits for the banner or the page to change, and returns the changed part. `seen` identifies the content that the
 /// browser currently shows. Returns `None` if nothing changes within `LONGEST_WAIT`.
-pub(super) async fn follow(visitor: Visitor<'_>, seen: Cursor) -> Option<Markup> {
+pub(super) async fn follow(visitor: Visitor<'_>, seen: Cursor) -> Option<Html> {
     tokio::select! {
         update = next_banner(visitor, seen) => Some(update),
         update = next_page(visitor, seen) => Some(update),
@@ -80,7 +84,7 @@ pub(super) async fn follow(visitor: Visitor<'_>, seen: Cursor) -> Option<Markup>
     }
 }
 
-async fn next_banner(visitor: Visitor<'_>, seen: Cursor) -> Markup {
+async fn next_banner(visitor: Visitor<'_>, seen: Cursor) -> Html {
     let mut banner = Banner::new(visitor);
     loop {
         let shown = banner.render().await;
@@ -92,7 +96,7 @@ async fn next_banner(visitor: Visitor<'_>, seen: Cursor) -> Markup {
     }
 }
 
-async fn next_page(visitor: Visitor<'_>, seen: Cursor) -> Markup {
+async fn next_page(visitor: Visitor<'_>, seen: Cursor) -> Html {
     sleep(seen.cooldown()).await;
     loop {
         let (cooldown, sources) = {

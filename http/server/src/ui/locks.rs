@@ -7,7 +7,7 @@ use lictor_core::api::kv::Entry;
 use lictor_core::api::session::{Behavior, Session};
 use lictor_core::duration;
 use lictor_core::id::SessionId;
-use maud::{Markup, html};
+use maud::{Html, html};
 use uuid::Uuid;
 
 use super::forms::hidden;
@@ -75,7 +75,7 @@ pub(super) fn row(to: Place, session: &Session) -> Row {
 }
 
 /// Renders the holder of a lock. `session` is `None` if the token is not allowed to read the session.
-pub(super) fn holder(place: &Place, id: SessionId, session: Option<&Session>) -> Markup {
+pub(super) fn holder(place: &Place, id: SessionId, session: Option<&Session>) -> Html {
     let Some(session) = session else { return html! { code { (id.to_string()) } } };
     html! {
         (link(&place.to(Page::Locks(Some(id.0))), &name_of(session)))
@@ -87,7 +87,7 @@ fn name_of(session: &Session) -> String {
     if session.name.is_empty() { session.id.to_string() } else { session.name.clone() }
 }
 
-fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_>) -> Markup {
+fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_>) -> Html {
     if locks.is_empty() {
         return html! { p.empty { "No locks are held on keys that your token can read." } };
     }
@@ -107,7 +107,7 @@ fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_
     html! { (table("Locks", &["Key", "Holder", "~Session created", "Last locked or written", "~Lock index"], &rows)) (paged.links) }
 }
 
-fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
+fn session(reader: &Reader<'_>, session: &Session, locks: &Html) -> Content {
     let place = reader.place;
     let fate = match session.behavior {
         Behavior::Release => "released",

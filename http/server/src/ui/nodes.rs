@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use lictor_core::api::catalog::{Check, Node, NodeServices};
 use lictor_core::api::health::{Instance, SERVER_SERVICE};
 use lictor_core::causes::{Fault, summary};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::{self, Checks, Onsets, Status};
 use super::lists::{self, Column};
@@ -58,7 +58,7 @@ impl Servers {
     }
 
     /// Renders the role of a server, or nothing for another node.
-    fn mark(&self, node: &Node) -> Markup {
+    fn mark(&self, node: &Node) -> Html {
         let Some(server) = self.instances.iter().find(|server| server.node.name == node.name) else { return html! {} };
         let is_leader = self.leader.is_some_and(|leader| {
             node.address.parse() == Ok(leader.ip()) && u16::try_from(server.service.port) == Ok(leader.port())
@@ -106,7 +106,7 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new("Nodes", &body))
 }
 
-fn row(place: &Place, node: &Node, servers: &Servers, checks: &[Arc<Check>]) -> Markup {
+fn row(place: &Place, node: &Node, servers: &Servers, checks: &[Arc<Check>]) -> Html {
     let is_failing = |check: &Check| Fault::of(check).is_some_and(|fault| fault != Fault::Maintenance);
     let failing: BTreeSet<&str> =
         checks.iter().filter(|check| is_failing(check)).map(|check| &*check.service_name).collect();
@@ -170,7 +170,7 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
 }
 
 /// Renders one page of a node's checks. The failing checks come first, and the others are collapsed.
-fn check_list(place: &Place, checks: &Checks<'_>, onsets: &Onsets) -> Markup {
+fn check_list(place: &Place, checks: &Checks<'_>, onsets: &Onsets) -> Html {
     let all = [&checks.failing[..], &checks.others[..]].concat();
     let paged = Paged::detail(place, &all);
     let (failing, others) = paged.rows.split_at(checks.failing.len().saturating_sub(paged.start).min(paged.rows.len()));
@@ -191,7 +191,7 @@ fn check_list(place: &Place, checks: &Checks<'_>, onsets: &Onsets) -> Markup {
 }
 
 /// Renders one page of the service instances on a node, least healthy first.
-fn service_table(place: &Place, found: &NodeServices, checks: &[Arc<Check>]) -> Markup {
+fn service_table(place: &Place, found: &NodeServices, checks: &[Arc<Check>]) -> Html {
     // Group the checks by service, so that each service scans only its own checks and the node-level checks.
     let mut by_service: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
     for check in checks {

@@ -2,7 +2,7 @@
 
 use lictor_core::causes::{Cause, Fault, Report, Severity, summary};
 use lictor_core::status::{Counts, FILTERED, headline};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::{self, Onsets, Status};
 use super::reader::{Failure, Reader};
@@ -50,7 +50,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     });
     let report = &survey.report;
     let counts = Counts::new(services.keys(), report);
-    let onsets = recent.as_ref().map(Onsets::of).unwrap_or_default();
+    let onsets = recent.as_ref().map_or_default(Onsets::of);
     let sees_all = !reader.visitor.ui.has_access_control || recent.as_ref().is_ok_and(|it| it.sees_all_health);
     let paged = Paged::list(place, &report.causes);
     let body = html! {
@@ -91,7 +91,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
 
 /// Renders the numbers of services and nodes in each state, as links to the filtered lists. The numbers omit the
 /// built-in service, which the list contains if `lists_built_in` is set.
-fn tiles(place: &Place, counts: &Counts, nodes: usize, lists_built_in: bool) -> Markup {
+fn tiles(place: &Place, counts: &Counts, nodes: usize, lists_built_in: bool) -> Html {
     let part = |page: Page, severity: Severity, count: usize| {
         let (status, to) =
             (Status::of_severity(severity), Place { state: severity.name().to_owned(), ..place.to(page) });
@@ -116,7 +116,7 @@ fn tiles(place: &Place, counts: &Counts, nodes: usize, lists_built_in: bool) -> 
     }
 }
 
-fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Markup {
+fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Html {
     let (check, status) = (cause.check(), Status::of_severity(cause.severity));
     let (to, subject) = if cause.is_node() {
         (place.node(&check.node), &check.node)
@@ -178,7 +178,7 @@ fn impact(report: &Report, cause: &Cause) -> String {
 }
 
 /// Renders the services on a failing node, starting with those that are down.
-fn affected(place: &Place, report: &Report, cause: &Cause) -> Markup {
+fn affected(place: &Place, report: &Report, cause: &Cause) -> Html {
     // Limit the number of names, because a row has little space and a page holds 50 rows.
     const SHOWN: usize = 16;
     html! {

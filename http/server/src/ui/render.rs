@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use lictor_core::api::acl::{Query, Records};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::Instant;
 
 use super::reader::{Failure, POLL, Reader, Sources, Visitor};
@@ -26,7 +26,7 @@ pub(super) const MAX_COOLDOWN: Duration = Duration::from_secs(10);
 /// A rendered page, without the surrounding layout and the banner.
 pub(super) struct Rendered {
     /// The navigation bar with the sections, the search field and the token.
-    pub(super) bar: Markup,
+    pub(super) bar: Html,
     pub(super) content: Content,
     pub(super) sources: Sources,
     /// The render cooldown: the minimum time before the page is rendered again.

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use maud::Markup;
+use maud::Html;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use warp::http::header::{
@@ -80,7 +80,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 /// Returns the response for a page. A large page counts towards the memory limit for responses.
-pub(super) async fn page(status: StatusCode, page: Markup, memory: &Memory, client: &Client) -> HttpResponse {
+pub(super) async fn page(status: StatusCode, page: Html, memory: &Memory, client: &Client) -> HttpResponse {
     let html = page.into_string();
     let body = if html.len() <= CHUNK_BYTES {
         Bytes::from(html)

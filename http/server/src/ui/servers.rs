@@ -6,7 +6,7 @@ use lictor_core::api::agent::{Member, MemberStatus};
 use lictor_core::api::operator::{Autopilot, Health};
 use lictor_core::config::BUILD_TAG;
 use lictor_core::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::actions;
 use super::banner::{describe_problem, is_server};
@@ -38,7 +38,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Content {
     Content::new("Servers", &body)
 }
 
-async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
+async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Html {
     let place = reader.place;
     let has_leader = matches!(reader.leader().await, Ok(Some(_)));
     if has_leader && let (Ok(health), settings) = tokio::join!(reader.server_health(), reader.autopilot()) {
@@ -78,7 +78,7 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
     }
 }
 
-fn health_table(reader: &Reader<'_>, health: &Health) -> Markup {
+fn health_table(reader: &Reader<'_>, health: &Health) -> Html {
     let place = reader.place;
     let newest = health.servers.iter().map(|server| server.last_index.0).max().unwrap_or(0);
     let mut servers: Vec<_> = health.servers.iter().take(ROWS).collect();
@@ -110,7 +110,7 @@ fn health_table(reader: &Reader<'_>, health: &Health) -> Markup {
     table("Servers", &["Server", "Role", "Health (autopilot)", "~Lag", "~Term", "~Address", "Action"], &rows)
 }
 
-fn server_link(place: &Place, node: Option<&str>, address: SocketAddr) -> Markup {
+fn server_link(place: &Place, node: Option<&str>, address: SocketAddr) -> Html {
     node.map_or_else(|| html! { (address.ip().to_string()) }, |node| link(&place.node(node), node))
 }
 
@@ -122,7 +122,7 @@ const fn role(is_leader: bool, is_voter: bool) -> &'static str {
     }
 }
 
-fn autopilot(settings: &Autopilot) -> Markup {
+fn autopilot(settings: &Autopilot) -> Html {
     html! {
         p.soft {
             "A server is healthy if it was in contact with the leader in the last "
@@ -140,7 +140,7 @@ fn autopilot(settings: &Autopilot) -> Markup {
 }
 
 /// Renders the list of datacenters. Each row shows how many servers are alive, if the agent knows them through gossip.
-fn datacenter_list(reader: &Reader<'_>, mut names: Vec<String>, pool: &[Member], wan: &[Member]) -> Markup {
+fn datacenter_list(reader: &Reader<'_>, mut names: Vec<String>, pool: &[Member], wan: &[Member]) -> Html {
     let place = reader.place;
     names.sort();
     let rows = names.iter().take(ROWS).map(|datacenter| {
@@ -177,7 +177,7 @@ const fn state_of(member: &Member) -> (Status, &'static str) {
     }
 }
 
-fn members(reader: &Reader<'_>, mut members: Vec<Member>) -> Markup {
+fn members(reader: &Reader<'_>, mut members: Vec<Member>) -> Html {
     let place = reader.place;
     let search = Search::of(place);
     members.retain(|member| search.matches(&member.name) || search.matches(&member.address.to_string()));

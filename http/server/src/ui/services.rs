@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use lictor_core::api::catalog::{Node, Service};
 use lictor_core::api::health::Instance;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::{self, Checks, Onsets, Status};
 use super::lists::{self, Column};
@@ -77,7 +77,7 @@ async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new("Services", &body))
 }
 
-fn row(place: &Place, service: &str, all_tags: &[String], instances: &[Instance]) -> Markup {
+fn row(place: &Place, service: &str, all_tags: &[String], instances: &[Instance]) -> Html {
     let state = state_of(instances);
     html! {
         tr data-key=(name(service)) {
@@ -211,7 +211,7 @@ fn is_found(instance: &Instance, search: &Search) -> bool {
 
 /// Renders a service instance with its failing checks, and without the `shared` tags. The other checks and the metadata
 /// are collapsed.
-fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance, shared: &BTreeSet<&str>) -> Markup {
+fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance, shared: &BTreeSet<&str>) -> Html {
     let Instance { node, service, checks } = instance;
     let own_tags: Vec<_> = tags_of(instance).filter(|tag| !shared.contains(tag)).collect();
     let (status, checks) = (status_of(instance), Checks::of(checks));

@@ -4,7 +4,7 @@
 //! cluster is healthy.
 
 use lictor_core::api::kv::Key;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warp::http::StatusCode;
 
 use super::reader::Reader;
@@ -51,7 +51,7 @@ fn page(status: StatusCode) -> Content {
 }
 
 /// Renders the dialog in which a visitor changes the token or signs out.
-pub(super) fn dialog() -> Markup {
+pub(super) fn dialog() -> Html {
     html! {
         dialog #sign-in aria-labelledby="sign-in-title" {
             form method="dialog" {
@@ -68,7 +68,7 @@ pub(super) fn dialog() -> Markup {
 }
 
 /// Renders the token field. The field has no `name` attribute, so that a browser never submits the token with a form.
-fn fields(id: &str, refusal: &str) -> Markup {
+fn fields(id: &str, refusal: &str) -> Html {
     html! {
         label for=(id) { "ACL token secret" }
         input id=(id) type="password" required pattern=r"\s*[!-~]+\s*" autocomplete="off";

@@ -7,7 +7,7 @@ use lictor_core::api::catalog::Check;
 use lictor_core::api::health::{CRITICAL, UNKNOWN, WARNING};
 use lictor_core::causes::{Findings, Report};
 use lictor_core::status::PARTIAL;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::reader::{Failure, Reader};
 
@@ -57,7 +57,7 @@ impl Survey {
     }
 
     /// Renders a warning if lookups were skipped.
-    pub(super) fn caveat(&self) -> Markup {
+    pub(super) fn caveat(&self) -> Html {
         html! {
             @if !self.is_complete {
                 p.notice.warn { (PARTIAL) " A service's own page is always accurate." }

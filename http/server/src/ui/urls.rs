@@ -295,9 +295,9 @@ impl fmt::Display for Place {
     }
 }
 
-impl maud::Render for Place {
-    fn render_to(&self, html: &mut String) {
-        maud::display(self).render_to(html);
+impl maud::ToHtml for Place {
+    fn append_html_to(&self, output: &mut maud::Output) {
+        output.push(maud::display(self));
     }
 }
 

@@ -7,7 +7,7 @@ use lictor_core::api::agent::MemberStatus;
 use lictor_core::api::operator::Health;
 use lictor_core::api::{ReadOptions, Response, acl, agent, kv};
 use lictor_core::status::{Level, Observations, UNUSED_PREFIX, Warning};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::Status;
 use super::reader::Reader;
@@ -78,7 +78,7 @@ async fn observe_storage(reader: &Reader<'_>, seen: &mut Observations) {
 }
 
 /// Renders a warning as an item of a list of causes.
-pub(super) fn row(warning: &Warning) -> Markup {
+pub(super) fn row(warning: &Warning) -> Html {
     let (status, word) =
         if warning.level == Level::Failing { (Status::Critical, "Failing") } else { (Status::Warning, "Warning") };
     let text = clip(&warning.text, TEXT_BYTES);

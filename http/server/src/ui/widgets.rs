@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use warp::http::StatusCode;
 
 use super::clock::Moment;
@@ -34,12 +34,12 @@ const LABEL_BYTES: usize = 40;
 pub(super) struct Content {
     pub(super) title: String,
     pub(super) status: StatusCode,
-    pub(super) body: Markup,
+    pub(super) body: Html,
 }
 
 impl Content {
     /// Creates content with `title` as both its heading and its page title.
-    pub(super) fn new(title: &str, body: &Markup) -> Self {
+    pub(super) fn new(title: &str, body: &Html) -> Self {
         let body = html! { h1 tabindex="-1" { (breakable(title)) } (body) };
         Self { title: name(title).into_owned(), status: StatusCode::OK, body }
     }
@@ -62,7 +62,7 @@ impl Content {
 }
 
 /// Renders a notice that explains why a read failed.
-pub(super) fn load_error(failure: &Failure) -> Markup {
+pub(super) fn load_error(failure: &Failure) -> Html {
     html! { p.notice.warn { "Cannot load this data: " (failure.to_string()) "." } }
 }
 
@@ -91,7 +91,7 @@ impl Search {
 }
 
 /// Renders the search field that filters a page's list.
-pub(super) fn search_field(place: &Place, label: &str) -> Markup {
+pub(super) fn search_field(place: &Place, label: &str) -> Html {
     let (path, query_name) = place.path();
     html! {
         form.filter #filter role="search" aria-label=(label) action=(path) {
@@ -105,7 +105,7 @@ pub(super) fn search_field(place: &Place, label: &str) -> Markup {
 }
 
 /// Renders the message for an empty list. `things` is the plural noun for the list's items.
-pub(super) fn nothing(place: &Place, things: &str) -> Markup {
+pub(super) fn nothing(place: &Place, things: &str) -> Html {
     html! {
         p.empty {
             "No " (things) @if place.search.is_empty() { " to show." } @else { " match “" (place.search) "”." }
@@ -118,7 +118,7 @@ pub(super) struct Paged<'r, T> {
     pub(super) rows: &'r [T],
     /// The position of the first row in the whole list.
     pub(super) start: usize,
-    pub(super) links: Markup,
+    pub(super) links: Html,
 }
 
 impl<'r, T> Paged<'r, T> {
@@ -154,7 +154,7 @@ impl<'r, T> Paged<'r, T> {
 pub(super) struct Row {
     pub(super) to: Place,
     pub(super) is_current: bool,
-    pub(super) icon: Markup,
+    pub(super) icon: Html,
     pub(super) name: String,
     /// A short text shown at the end of the row, such as a count.
     pub(super) figure: String,
@@ -171,59 +171,59 @@ impl Row {
     }
 }
 
-impl Render for Row {
-    fn render(&self) -> Markup {
+impl ToHtml for Row {
+    fn append_html_to(&self, output: &mut maud::Output) {
         let url = self.to.to_string();
-        html! {
+        output.push(html! {
             li data-key=(url) {
                 a href=(url) aria-current=[self.is_current.then_some("true")] {
                     (self.icon) span.name { (breakable(&self.name)) } " " span.num.alarm[self.is_alarming] { (self.figure) }
                     @if !self.note.is_empty() { " " small { (name(&self.note)) } }
                 }
             }
-        }
+        });
     }
 }
 
 /// Renders a list, or nothing if there are no rows.
-pub(super) fn list(rows: &[Row]) -> Markup {
+pub(super) fn list(rows: &[Row]) -> Html {
     html! { @if !rows.is_empty() { ul.list { @for row in rows { (row) } } } }
 }
 
 /// Renders a heading with an item count.
-pub(super) fn heading(title: &str, count: usize) -> Markup {
+pub(super) fn heading(title: &str, count: usize) -> Html {
     html! { h2 { (title) " " span.num { (number(count)) } } }
 }
 
 /// Renders a table. To hide a column on narrow screens, start its title with `~` and give its cells the class
 /// `optional`. A cell of the class `title` holds the row's name. It does not wrap on wide screens, and has its own line
 /// on narrow ones, like a cell of the class `rest`.
-pub(super) fn table(label: &str, titles: &[&str], rows: &Markup) -> Markup {
+pub(super) fn table(label: &str, titles: &[&str], rows: &Html) -> Html {
     scrolling_table(label, &html! { @for title in titles { (column_header(title)) } }, rows)
 }
 
 /// Renders the header of a column for [`table`].
-pub(super) fn column_header(title: &str) -> Markup {
+pub(super) fn column_header(title: &str) -> Html {
     html! { th.optional[title.starts_with('~')] scope="col" { (title.trim_start_matches('~')) } }
 }
 
 /// Renders a table that scrolls horizontally if it does not fit.
-pub(super) fn scrolling_table(label: &str, headers: &Markup, rows: &Markup) -> Markup {
+pub(super) fn scrolling_table(label: &str, headers: &Html, rows: &Html) -> Html {
     html! { div.table role="group" aria-label=(label) tabindex="0" { table { thead { tr { (headers) } } tbody { (rows) } } } }
 }
 
 /// Renders a term and its value for a `dl` element.
-pub(super) fn fact(term: &str, value: impl Render) -> Markup {
+pub(super) fn fact(term: &str, value: impl ToHtml) -> Html {
     html! { dt { (name(term)) } dd { (value) } }
 }
 
 /// Renders up to `MAX_TAGS` metadata pairs for a `dl` element, skipping empty values.
-pub(super) fn metadata(meta: &BTreeMap<String, String>) -> Markup {
+pub(super) fn metadata(meta: &BTreeMap<String, String>) -> Html {
     html! { @for (key, value) in meta.iter().filter(|(_, value)| !value.is_empty()).take(MAX_TAGS) { (fact(key, name(value))) } }
 }
 
 /// Renders up to `MAX_TAGS` tags.
-pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Markup {
+pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Html {
     html! {
         @for tag in tags.iter().take(MAX_TAGS) { " " span.tag { (clip(tag.as_ref(), 128)) } }
         (more(tags.len(), MAX_TAGS))
@@ -231,7 +231,7 @@ pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Markup {
 }
 
 /// Renders the few tags that fit into a table row: those that match `search`, and then the short ones.
-pub(super) fn row_tags<T: AsRef<str>>(tags: &[T], search: &Search) -> Markup {
+pub(super) fn row_tags<T: AsRef<str>>(tags: &[T], search: &Search) -> Html {
     let all = || tags.iter().map(T::as_ref);
     let is_found = |tag: &&str| !search.is_empty() && search.matches(tag);
     let labels = all().filter(|tag| tag.len() <= LABEL_BYTES && !is_found(tag));
@@ -243,7 +243,7 @@ pub(super) fn row_tags<T: AsRef<str>>(tags: &[T], search: &Search) -> Markup {
 }
 
 /// Renders the tags that all instances of a service have. Long tags are collapsed, so that the instances stay in view.
-pub(super) fn shared_tags(tags: &[&str]) -> Markup {
+pub(super) fn shared_tags(tags: &[&str]) -> Html {
     let all = html! {
         p.tags { @for tag in tags.iter().take(MAX_TAGS) { span.tag { (name(tag)) } " " } (more(tags.len(), MAX_TAGS)) }
     };
@@ -257,24 +257,24 @@ pub(super) fn shared_tags(tags: &[&str]) -> Markup {
 }
 
 /// Renders the number of omitted items, if there are any.
-pub(super) fn more(total: usize, shown: usize) -> Markup {
+pub(super) fn more(total: usize, shown: usize) -> Html {
     html! { @if total > shown { " " span.soft { "and " (number(total - shown)) " more" } } }
 }
 
 /// Renders a link with a user-supplied label, which is truncated if necessary.
-pub(super) fn link(to: &Place, text: &str) -> Markup {
+pub(super) fn link(to: &Place, text: &str) -> Html {
     html! { a href=(to) { (breakable(text)) } }
 }
 
 /// Renders a name with a line break hint after each separator, so that the name does not wrap in the middle of a word.
-pub(super) fn breakable(text: &str) -> Markup {
+pub(super) fn breakable(text: &str) -> Html {
     let text = name(text);
     let separator = if text.contains('/') { '/' } else { '.' };
     html! { @if text.len() <= UNBROKEN_BYTES { (text) } @else { @for part in text.split_inclusive([separator, '_']) { (part) wbr; } } }
 }
 
 /// Renders a button that asks for confirmation before it submits a form.
-pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: &Markup) -> Markup {
+pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: &Html) -> Html {
     html! {
         details.confirm name="confirm" {
             summary { (action) "…" }
@@ -284,7 +284,7 @@ pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: 
 }
 
 /// Renders a time in UTC. In the browser, the page's JavaScript converts it to the user's time zone.
-pub(super) fn time(time: SystemTime) -> Markup {
+pub(super) fn time(time: SystemTime) -> Html {
     // The formatter supports only the years 1970 to 9999.
     let last = SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799);
     let text = humantime::format_rfc3339_seconds(time.clamp(SystemTime::UNIX_EPOCH, last)).to_string();
@@ -292,12 +292,12 @@ pub(super) fn time(time: SystemTime) -> Markup {
 }
 
 /// Renders a time that is given as the duration since the Unix epoch.
-pub(super) fn epoch_time(since_epoch: Duration) -> Markup {
-    SystemTime::UNIX_EPOCH.checked_add(since_epoch).map(time).unwrap_or_default()
+pub(super) fn epoch_time(since_epoch: Duration) -> Html {
+    SystemTime::UNIX_EPOCH.checked_add(since_epoch).map_or_default(time)
 }
 
 /// Renders the time of a change, or a dash if the exact time is unknown.
-pub(super) fn moment(moment: Option<Moment>) -> Markup {
+pub(super) fn moment(moment: Option<Moment>) -> Html {
     html! {
         @match moment {
             Some(Moment::At(at)) => (time(at)),
@@ -341,14 +341,15 @@ mod tests {
         assert_eq!(Paged::list(&place(1), &rows).rows, &rows[ROWS..2 * ROWS]);
         let last = Paged::list(&place(usize::MAX), &rows);
         assert_eq!(last.rows, [2 * ROWS]);
-        assert!(last.links.0.contains("servers?page=2") && !last.links.0.contains("Next"), "{}", last.links.0);
-        assert_eq!(Paged::list(&place(3), &rows[..0]).links.0, "");
+        let links = last.links.into_string();
+        assert!(links.contains("servers?page=2") && !links.contains("Next"), "{links}");
+        assert_eq!(Paged::list(&place(3), &rows[..0]).links.into_string(), "");
     }
 
     #[test]
     fn row_shows_matching_and_short_tags() {
         let rule = "traefik.http.routers.shop.rule=Host(`shop.example.com`)";
-        let shown = |tags: &[&str], search: &str| row_tags(tags, &Search(search.to_owned())).0;
+        let shown = |tags: &[&str], search: &str| row_tags(tags, &Search(search.to_owned())).into_string();
         let unfiltered = shown(&[rule, "prod"], "");
         assert!(unfiltered.contains("prod") && !unfiltered.contains(rule) && unfiltered.contains("and 1 more"));
         assert!(shown(&["a", "b", "c", "d", rule], "host(").contains(rule));

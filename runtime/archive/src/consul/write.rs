@@ -222,7 +222,7 @@ fn write_records(contents: &Contents, datacenter: &str, out: &mut impl Write) ->
                 ("Value", Value::Raw(&entry.value)),
                 ("Flags", Value::Unsigned(entry.flags)),
                 ("LockIndex", Value::Unsigned(entry.lock_index)),
-                ("Session", Value::Owned(entry.session.map(|id| id.to_string()).unwrap_or_default())),
+                ("Session", Value::Owned(entry.session.map_or_default(|id| id.to_string()))),
                 ("CreateIndex", entry.create_index.into()),
                 ("ModifyIndex", entry.modify_index.into()),
             ]),

@@ -86,7 +86,7 @@ impl Tls {
     }
 
     async fn config(&self, skip_verify: bool) -> Result<Arc<ClientConfig>, String> {
-        let material = || self.agent.as_deref().map(Material::without_restrictions).unwrap_or_default();
+        let material = || self.agent.as_deref().map_or_default(Material::without_restrictions);
         let config = if skip_verify {
             self.unverified.get_or_init(|| async { unverified(&material()) }).await
         } else {

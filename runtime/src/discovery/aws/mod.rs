@@ -159,7 +159,7 @@ impl Lookup<'_> {
                 Err(failure) => failure,
             };
 
-            let secrets = self.credentials.as_ref().map(Credentials::secrets).unwrap_or_default();
+            let secrets = self.credentials.as_ref().map_or_default(Credentials::secrets);
             let reason = redact(failure.reason(), &secrets).into_owned();
             let is_renewable = self.credentials.as_ref().is_some_and(|credentials| credentials.is_renewable);
             match failure {

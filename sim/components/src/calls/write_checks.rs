@@ -16,7 +16,7 @@ use crate::harness::{CheckOutcome, RngExt as _};
 fn check(cluster: &mut Cluster, token: &str, request: &Request, error: &str, is_logged: bool) -> CheckOutcome {
     let before = cluster.agents[0].store().index();
     let reply = cluster.call(0, Call { token: Some(token.to_owned()), ..Call::new(request.clone()) })?;
-    let text = reply.err().map(|error| error.to_string()).unwrap_or_default();
+    let text = reply.err().map_or_default(|error| error.to_string());
     let is_expected = text.contains(error) && text.is_empty() == error.is_empty();
     require!(is_expected, "writes/error", "{request:?} has the error {text:?}, expected {error:?}");
     same!("writes/logged", cluster.agents[0].store().index() > before, is_logged, "whether {token} logs {request:?}");

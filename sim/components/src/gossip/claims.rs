@@ -162,8 +162,8 @@ pub(super) fn merging(rng: &mut Rng) -> CheckOutcome {
         pool.sent.clear();
         for event in pool.take_events() {
             match event {
-                Event::Joined(member) => reported.insert(member.name.clone(), true),
-                Event::Failed(member) | Event::Left(member) => reported.insert(member.name.clone(), false),
+                Event::Joined(member) => reported.insert(member.name, true),
+                Event::Failed(member) | Event::Left(member) => reported.insert(member.name, false),
                 Event::Reaped(member) => reported.remove(&member.name),
                 _ => None,
             };

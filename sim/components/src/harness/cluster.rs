@@ -433,7 +433,7 @@ impl Cluster {
 
     /// Returns the IDs with which a server has sent its last raft message.
     pub(crate) fn identity(&self, host: usize) -> Header {
-        self.raft_packets.get(&host).map(Header::from_packet).unwrap_or_default().into_identity()
+        self.raft_packets.get(&host).map_or_default(Header::from_packet).into_identity()
     }
 
     /// Runs the agents until none has an input or a due timer.

@@ -106,7 +106,7 @@ fn granted(bindings: &[Binding], task: Option<&str>, is_admin: bool) -> Option<V
 
 /// Returns the sorted permissions of a token, in the format of [`granted`].
 fn permissions(token: &Token) -> Vec<String> {
-    let grants = token.details.as_ref().map(|details| details.grants.clone()).unwrap_or_default();
+    let grants = token.details.as_ref().map_or_default(|details| details.grants.clone());
     let mut lines: Vec<String> = token.rules.lines().map(str::to_owned).collect();
     lines.extend(grants.services.iter().map(|it| format!("service {}{}", it.name, it.datacenters.concat())));
     lines.extend(grants.nodes.iter().map(|it| format!("node {} in {}", it.name, it.datacenter)));
@@ -217,7 +217,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
         check_listed(&mut cluster, method, &[])?;
     }
     // Only a logout lets a token delete itself.
-    let accessor = cluster.agents[0].store().token(ROOT).map(|token| token.accessor()).unwrap_or_default();
+    let accessor = cluster.agents[0].store().token(ROOT).map_or_default(|token| token.accessor());
     for request in [change(Change::DeleteToken(accessor)), acl::Request::Destroy { id: ROOT.to_owned() }] {
         let reply = cluster.call(0, as_root(request))?;
         Verdict::Invalid("authorization token is not permitted").check(LIFE, "a token that deletes itself", &reply)?;

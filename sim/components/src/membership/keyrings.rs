@@ -173,8 +173,7 @@ pub(super) fn datacenters(rng: &mut Rng) -> CheckOutcome {
     } else {
         (Request::Remove(encoded(2)), Request::Install(encoded(2)), vec![1])
     };
-    let own_keys =
-        |cluster: &Cluster| (keys_of(cluster.us().gossip()), cluster.us().wan().map(keys_of).unwrap_or_default());
+    let own_keys = |cluster: &Cluster| (keys_of(cluster.us().gossip()), cluster.us().wan().map_or_default(keys_of));
     let id = cluster.send(US, Call::new(change.clone()));
     same!(RULE, own_keys(&cluster), (vec![1, 2], vec![1, 2]), "the keys before the remote change");
     let choices = [Answer::Success, Answer::Success, Answer::Success, Answer::Rejected, Answer::Unknown];

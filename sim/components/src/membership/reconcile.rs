@@ -35,7 +35,7 @@ fn elect(config: &Config, rng: &mut Rng) -> Result<Cluster, String> {
 /// Returns the address and the gossip status of each node except the leader.
 fn nodes(cluster: &Cluster) -> BTreeMap<String, (String, String)> {
     let store = cluster.us().store();
-    let status = |name: &str| store.check(name, SERF_CHECK_ID).map(|check| check.status.clone()).unwrap_or_default();
+    let status = |name: &str| store.check(name, SERF_CHECK_ID).map_or_default(|check| check.status.clone());
     let others = store.nodes().filter(|node| node.name != "n5");
     others.map(|node| (node.name.clone(), (node.address.clone(), status(&node.name)))).collect()
 }

@@ -56,7 +56,7 @@ fn with_wan_addresses(mut response: Response) -> Response {
         Response::Instances(read) => read.value.iter_mut().map(|it| (&mut it.node, &mut it.service)).unzip(),
         Response::HealthOf(read) => read.value.iter_mut().map(|it| (&mut it.node, &mut it.service)).unzip(),
         Response::NodeServices(read) => {
-            read.value.as_mut().map(|it| (vec![&mut it.node], it.services.iter_mut().collect())).unwrap_or_default()
+            read.value.as_mut().map_or_default(|it| (vec![&mut it.node], it.services.iter_mut().collect()))
         }
         _ => Default::default(),
     };

@@ -156,9 +156,9 @@ impl Recorder {
     fn finish(&self, mut report: Report) -> ! {
         // After a panic, any of the cells may be borrowed.
         let origin = self.origin.get().unwrap_or_default().as_secs_f64();
-        let events = self.events.try_borrow().map(|events| events.clone()).unwrap_or_default();
+        let events = self.events.try_borrow().map_or_default(|events| events.clone());
         report.events = events.into_iter().map(|event| Event { seconds: event.seconds - origin, ..event }).collect();
-        report.totals = self.totals.try_borrow().map(|totals| totals.clone()).unwrap_or_default();
+        report.totals = self.totals.try_borrow().map_or_default(|totals| totals.clone());
         report.totals.simulated = elapsed();
         report.trace = format!("{:016x}", lictor_machine::trace());
         self.reports.send(report).expect("the main thread should wait for the report");

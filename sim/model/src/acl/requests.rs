@@ -59,7 +59,7 @@ impl<'a> Requests<'a> {
     /// Generates a read of tokens, policies or roles.
     pub fn query(&mut self) -> Query {
         match self.rng.below(7) {
-            0 => Query::Own(self.token().map(|token| token.id.clone()).unwrap_or_default()),
+            0 => Query::Own(self.token().map_or_default(|token| token.id.clone())),
             1 => Query::Token(self.accessor()),
             2 => Query::Tokens {
                 policy: self.rng.one_in(2).then(|| self.policy_id()),

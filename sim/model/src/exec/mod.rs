@@ -330,7 +330,7 @@ impl Judge {
     /// Checks the write of the job's description.
     fn check_job(&self, key: &[u8], value: &[u8]) -> Verdict {
         let session: Option<SessionId> = self.path.as_ref().map(JobPath::session);
-        let expected = session.map(|session| format!("{}/{session}/job", self.job.prefix())).unwrap_or_default();
+        let expected = session.map_or_default(|session| format!("{}/{session}/job", self.job.prefix()));
         let key = String::from_utf8_lossy(key);
         require!(self, key == expected, "exec/job-key", "the job has the key {key:?}, expected {expected:?}");
 

@@ -87,7 +87,7 @@ impl Retained {
 
     fn take(&mut self, key: &Key) -> Events {
         let events = self.events.remove(key).inspect(|events| self.bytes -= events.bytes(key));
-        events.map(Arc::unwrap_or_clone).unwrap_or_default()
+        events.map_or_default(Arc::unwrap_or_clone)
     }
 
     /// Stores the events of a key that has none, and enforces the version limit.

@@ -187,7 +187,7 @@ impl State {
                 )),
             },
             Op::CheckSession { key, session } => match existing(key)? {
-                entry if entry.session.map(|id| id.to_string()).unwrap_or_default() == *session => brief(entry),
+                entry if entry.session.map_or_default(|id| id.to_string()) == *session => brief(entry),
                 _ => Err(format!("failed session check for key {}", quoted(key))),
             },
             Op::CheckNotExists(key) if self.keys.contains_key(key) => Err(format!("key {} exists", quoted(key))),

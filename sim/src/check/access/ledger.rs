@@ -96,7 +96,7 @@ impl Ledger {
 
     /// Returns the primary datacenter's current ACL records.
     pub(crate) fn tables(&self) -> Tables {
-        self.versions.last().map(|version| version.tables.clone()).unwrap_or_default()
+        self.versions.last().map_or_default(|version| version.tables.clone())
     }
 
     /// Returns whether a token with this secret currently exists.

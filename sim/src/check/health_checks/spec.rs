@@ -129,7 +129,7 @@ fn alias(rng: &mut Rng, definition: &mut CheckDefinition) -> Source {
     let node = rng.one_in(2).then(|| rng.between(1, 3));
     let service = if node.is_some() && rng.one_in(2) { "" } else { *rng.pick(&SERVICES) };
     let prefix = *rng.pick(&["n", "N"]);
-    definition.later.alias_node = node.map(|node| format!("{prefix}{node}")).unwrap_or_default();
+    definition.later.alias_node = node.map_or_default(|node| format!("{prefix}{node}"));
     service.clone_into(&mut definition.later.alias_service);
     Source::Alias { service: service.to_owned(), node }
 }

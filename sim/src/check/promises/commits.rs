@@ -21,7 +21,7 @@ pub(super) struct Commits {
 impl Commits {
     /// Starts with the commit index that the agent has recovered.
     pub(super) fn new(world: &World, host: usize) -> Self {
-        let justified = world.agent(host).map(|agent| agent.raft().log().commit()).unwrap_or_default();
+        let justified = world.agent(host).map_or_default(|agent| agent.raft().log().commit());
         Self { justified, has_led: false }
     }
 

@@ -147,7 +147,7 @@ impl Reads {
             "{} answered a read without proof that its data is current: since the read arrived at {}, neither a quorum \
              nor another server has confirmed that",
             name(host),
-            unproven.map(|read| read.arrived).unwrap_or_default()
+            unproven.map_or_default(|read| read.arrived)
         );
         Ok(())
     }

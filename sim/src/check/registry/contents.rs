@@ -246,7 +246,7 @@ impl Effect {
             service_name,
             kind: "ttl".to_owned(),
             status: previous.map_or_else(|| or(&status, CRITICAL), |check| check.status.clone()),
-            output: previous.map(|check| check.output.clone()).unwrap_or_default(),
+            output: previous.map_or_default(|check| check.output.clone()),
             ..Check::default()
         };
         self.checks.push(id.clone());

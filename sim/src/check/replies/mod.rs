@@ -173,7 +173,7 @@ fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome
         format!("{reply:?}"),
         format!("{:?}", model.at(low).read(&request))
     );
-    learn(world, call, found.map(|(at, _)| at).unwrap_or_default());
+    learn(world, call, found.map_or_default(|(at, _)| at));
     Ok(())
 }
 

@@ -227,7 +227,7 @@ impl Plan {
         let Self { seed, servers, copies, .. } = self;
         let duration = Some(self.duration).filter(|duration| !duration.is_zero());
         let duration =
-            duration.map(|duration| format!("  \"duration\": \"{}\",\n", duration_text(duration))).unwrap_or_default();
+            duration.map_or_default(|duration| format!("  \"duration\": \"{}\",\n", duration_text(duration)));
         let faults: Vec<String> =
             self.faults.iter().map(|fault| format!("\n    {}", fault.to_json(self.spelling))).collect();
         format!(

@@ -128,7 +128,7 @@ impl AbandonedLock {
             }
             None => "is free, and no copy takes it".to_owned(),
         };
-        let shown = key.map(|key| quote(key)).unwrap_or_default();
+        let shown = key.map_or_default(|key| quote(key));
         let text = format!("no copy acted for {waited} without faults: the lock {shown} {state}");
         RuleName::AbandonedLock.violated(held.and_then(|(_, lock)| facts.holder(lock)), key, text)
     }

@@ -414,12 +414,8 @@ impl Judge {
             session.ending.take_if(|ending| *ending == Ending::Closed && request.destroys_session && is_failure);
         }
         let topic = if is_failure || remark.is_some() { Topic::Trouble } else { Topic::Request };
-        let text = format!(
-            "{} -> {}{}",
-            request.line,
-            answer.text,
-            remark.map(|remark| format!(" ({remark})")).unwrap_or_default()
-        );
+        let text =
+            format!("{} -> {}{}", request.line, answer.text, remark.map_or_default(|remark| format!(" ({remark})")));
         self.record(Some(request.copy), topic, request.key.as_ref(), &text);
         self.observe(Event::Answer(request, answer, took));
     }

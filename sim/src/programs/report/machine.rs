@@ -1,6 +1,6 @@
 //! The machine-readable reports: JSON and JUnit XML.
 
-use maud::{PreEscaped, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use super::{Failure, Status, Summary, story};
@@ -92,10 +92,10 @@ pub(in crate::programs) fn junit(summary: &Summary) -> String {
     let (program, time) = (xml_text(&summary.program), format!("{:.3}", summary.elapsed.as_secs_f64()));
     let details = |name: &str| {
         let failure = summary.failures.iter().find(|failure| failure.shrunk.plan.name() == name);
-        failure.map(|failure| xml_text(&failure.text())).unwrap_or_default()
+        failure.map_or_default(|failure| xml_text(&failure.text()))
     };
     let document = html! {
-        (PreEscaped("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n"))
+        (Html::from_already_escaped_const("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n"))
         testsuites {
             testsuite name=(program) tests=(tests + extra) failures=(with_status(Status::Failed))
                 errors=(with_status(Status::Untestable) + extra) time=(time) {

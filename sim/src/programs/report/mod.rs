@@ -137,8 +137,7 @@ impl Failure {
         let allow = outcome
             .cause
             .as_ref()
-            .map(|fault| format!("Accept: --allow {}:{fault}\n", violation.rule.name()))
-            .unwrap_or_default();
+            .map_or_default(|fault| format!("Accept: --allow {}:{fault}\n", violation.rule.name()));
         format!(
             "{headline}\n\n{story}\n{}\n{faults}Remedy: {}\n{allow}Build:  lictor-sim {}\nReplay: {}\nPage:   {}\n",
             self.reproduction(),

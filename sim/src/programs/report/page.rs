@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::story::{lane_name, story};
 use super::{Failure, headline};
@@ -14,7 +14,7 @@ use crate::programs::run::Outcome;
 use crate::programs::text::{copy_name, printable, seconds};
 use crate::programs::timeline::{Span, Topic};
 
-const STYLE: PreEscaped<&str> = PreEscaped(include_str!("page.css"));
+const STYLE: Html = Html::from_already_escaped_const(include_str!("page.css"));
 
 /// The dimensions of the diagram, in pixels.
 const WIDTH: f64 = 1160.0;
@@ -29,7 +29,7 @@ const MAX_LOCKS: usize = 8;
 const MAX_ROWS: usize = 5_000;
 
 /// Returns a complete page with the shared style. If `refresh_seconds` is set, the page reloads itself.
-pub(in crate::programs) fn document(title: &str, refresh_seconds: Option<u32>, content: &Markup) -> String {
+pub(in crate::programs) fn document(title: &str, refresh_seconds: Option<u32>, content: &Html) -> String {
     let document = html! {
         (DOCTYPE)
         html lang="en" {
@@ -70,7 +70,7 @@ pub(in crate::programs) fn page(failure: &Failure, program: &str) -> String {
     document(&headline(outcome), None, &content)
 }
 
-fn table(outcome: &Outcome) -> Markup {
+fn table(outcome: &Outcome) -> Html {
     let entries = &outcome.timeline.entries;
     let columns = entries.iter().filter_map(|entry| Some(entry.copy? + 1)).fold(outcome.plan.copies, usize::max);
     let skipped = entries.len().saturating_sub(MAX_ROWS);
@@ -123,7 +123,7 @@ impl<'a> Diagram<'a> {
         AXIS_HEIGHT + lane as f64 * LANE_HEIGHT
     }
 
-    fn render(&self) -> Markup {
+    fn render(&self) -> Html {
         let copies = self.outcome.plan.copies;
         let names =
             (0..copies).map(copy_name).chain(self.locks.iter().map(|key| format!("lock {}", printable(key, 13))));
@@ -148,7 +148,7 @@ impl<'a> Diagram<'a> {
         }
     }
 
-    fn bar(&self, span: &Span, lanes: usize) -> Markup {
+    fn bar(&self, span: &Span, lanes: usize) -> Html {
         let is_lock = span.topic == Topic::Lock;
         let (top, label) = match (span.copy, self.locks.iter().position(|key| *key == span.label)) {
             (Some(copy), Some(lock)) if is_lock => (Self::top(self.outcome.plan.copies + lock) + 11.0, copy_name(copy)),
@@ -171,7 +171,7 @@ impl<'a> Diagram<'a> {
 
     /// Draws a mark on the timeline for each event of a program copy. Events of the same topic share one mark if they
     /// fall on the same pixel.
-    fn marks(&self) -> Markup {
+    fn marks(&self) -> Html {
         let mut drawn = BTreeSet::new();
         let mut marks: Vec<_> = Vec::new();
         for entry in

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::programs::faults::duration_text;
 use crate::programs::live::Live;
@@ -107,7 +107,7 @@ pub(super) fn banner(addresses: &Addresses, live: &Live, file: &Path, spelling: 
     )
 }
 
-fn button(path: &str, label: &str) -> Markup {
+fn button(path: &str, label: &str) -> Html {
     html! { form method="post" action={ "/" (path) "?page" } { button { (label) } } " " }
 }
 

@@ -47,7 +47,7 @@ fn parse_tag(tag: &str) -> Option<Status> {
 
 /// Returns the name of a snapshot that was saved at `time`.
 pub(super) fn file_name(datacenter: &str, log_id: Option<LogId>, time: Duration) -> String {
-    let id = log_id.map(|id| format!("-{id}")).unwrap_or_default();
+    let id = log_id.map_or_default(|id| format!("-{id}"));
     format!("lictor-{datacenter}-{:013}{id}.snap", time.as_millis())
 }
 

@@ -61,7 +61,7 @@ impl LockClient {
         let check = Check {
             id: CHECK.to_owned(),
             status: status.to_owned(),
-            service_id: service.as_ref().map(|service| service.id.clone()).unwrap_or_default(),
+            service_id: service.as_ref().map_or_default(|service| service.id.clone()),
             ..records::check(rng, world.record.model.latest(), &self.node)
         };
 

@@ -60,7 +60,7 @@ impl Join {
         let (wan, here) = (rng.one_in(2), world.datacenter_number());
         let mut targets = Vec::new();
         if wan {
-            let directory = world.remote_mut().map(|remote| remote.directory.clone()).unwrap_or_default();
+            let directory = world.remote_mut().map_or_default(|remote| remote.directory.clone());
             for (there, servers) in directory.iter().enumerate() {
                 for (other, ip) in servers.iter().enumerate() {
                     let target = match (there == here, other == host) {

@@ -196,7 +196,7 @@ impl Judge {
             return Ok(());
         }
         self.counts.slots += 1;
-        let listed = model.row(&key.into()).map(|(_, row)| holders(row)).unwrap_or_default();
+        let listed = model.row(&key.into()).map_or_default(|(_, row)| holders(row));
         let (live, slots) = (listed.into_iter().filter(|id| model.sessions.is_alive(*id)).count(), self.settings.slots);
         checked("recipes/semaphore-limit");
         if live as u64 > slots {

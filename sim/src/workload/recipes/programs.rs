@@ -98,7 +98,7 @@ impl Context {
 
     async fn contend(&self, guest: &Guest, role: Role) {
         let (client, options) = (guest.client(), || self.options.clone());
-        for attempt in 0_u64.. {
+        for attempt in 0..u64::MAX {
             // Some timeouts end a wait for another holder, and others end before the first response.
             let timeout = match (attempt + self.number as u64) % 6 {
                 0 => Duration::from_nanos(1),
@@ -183,7 +183,7 @@ impl Context {
     }
 
     async fn evict(&self, client: &Client) {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             client.sleep(self.period).await;
             let Ok(Some(entry)) = client.kv().get(LOCK).await else { continue };
             match entry.session {

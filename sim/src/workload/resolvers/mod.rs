@@ -210,7 +210,7 @@ impl Resolvers {
     fn judge(&mut self, world: &World, resolution: &Resolution, answer: Option<&dns::Answer>) -> CheckOutcome {
         let Resolution { host, name: Name { name, homes }, begun, answered, .. } = resolution;
         let code = answer.map_or(Code::Failed, |answer| answer.code);
-        let found = answer.map(|answer| addresses_behind(name, answer)).unwrap_or_default();
+        let found = answer.map_or_default(|answer| addresses_behind(name, answer));
         let home = homes.iter().copied().find(|home| found.is_subset(&addresses_in(*home)));
         require!(
             found.is_empty() || home.is_some(),
@@ -219,7 +219,7 @@ impl Resolvers {
             "{} resolved {name} to the unexpected addresses {found:?}",
             event_log::name(*host)
         );
-        let is_complete = code == Code::Found && found == home.map(addresses_in).unwrap_or_default();
+        let is_complete = code == Code::Found && found == home.map_or_default(addresses_in);
         self.counts.failed += u64::from(code == Code::Failed);
         self.counts.whole += u64::from(is_complete);
         self.counts.chains += u64::from(is_complete && *answered > 2);

@@ -49,7 +49,7 @@ impl Object {
 
     fn add_unknown(&mut self, (key, suggestion): (&str, Option<&str>)) {
         self.value[key] = json!("a");
-        let suggestion = suggestion.map(|near| format!(", did you mean {near}?")).unwrap_or_default();
+        let suggestion = suggestion.map_or_default(|near| format!(", did you mean {near}?"));
         self.warnings.push(format!("unknown key {key:.64} of the {}{suggestion}", self.what));
     }
 

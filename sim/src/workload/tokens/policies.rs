@@ -145,7 +145,7 @@ impl Draw<'_> {
         let repeated = stored.filter(|_| self.rng.one_in(2));
         let mut token = TokenSpec {
             accessor,
-            secret: repeated.map(|token| token.id.clone()).unwrap_or_default(),
+            secret: repeated.map_or_default(|token| token.id.clone()),
             grants: self.grants(),
             local_to: stored.and_then(|token| token.details.as_ref()?.local_to.clone()),
             expires: repeated.and_then(Token::expires),

@@ -119,7 +119,7 @@ impl Transactions {
         let lock = |id: &String| txn(vec![KvOp { session: id.clone(), ..kv_op(Verb::Lock, DELAYED_KEY) }.into()]);
         let request = match rng.below(64) {
             0 if state.sessions.len() > 3 && reach != Reach::Own => {
-                destroy(&any(rng, state.sessions.keys()).map(ToString::to_string).unwrap_or_default())
+                destroy(&any(rng, state.sessions.keys()).map_or_default(ToString::to_string))
             }
             2 | 3 if delayed.len() < 2 => return create_session(),
             // The leader validates the second lock before the lock delay begins, so the store itself must reject that

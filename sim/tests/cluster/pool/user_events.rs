@@ -70,7 +70,7 @@ impl Pool {
     fn start(&mut self, n: u64) {
         self.cluster.start(config(n));
         let (call, started) = (self.cluster.call(n, list(1)), self.cluster.now());
-        let received = self.listeners.remove(&n).map(|listener| listener.received).unwrap_or_default();
+        let received = self.listeners.remove(&n).map_or_default(|listener| listener.received);
         self.listeners.insert(n, Listener { call, started, listed: Vec::new(), received });
     }
 

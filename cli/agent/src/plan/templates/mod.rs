@@ -37,7 +37,7 @@ fn fill(text: &str, addresses: &[InterfaceAddress]) -> Result<String, String> {
     let filled = syntax::parse(text).and_then(|nodes| Runner::new(&machine).run(&nodes)).map_err(named)?;
     let mut words = filled.split_whitespace().filter(|word| *word != NOTHING).peekable();
     if words.peek().is_none() || words.any(|word| word.contains(NOTHING)) {
-        let cause = machine.invalid_pattern.get().map(|why| format!(" ({why})")).unwrap_or_default();
+        let cause = machine.invalid_pattern.get().map_or_default(|why| format!(" ({why})"));
         return Err(named(format!("it matches none of this machine's addresses{cause}")));
     }
     Ok(filled.replace(NOTHING, "").trim().to_owned())

@@ -137,7 +137,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
                 Some((_, 'n')) => '\n',
                 Some((_, 't')) => '\t',
                 other => {
-                    return Err(format!("invalid escape sequence \\{}", other.map(|(_, c)| c).unwrap_or_default()));
+                    return Err(format!("invalid escape sequence \\{}", other.map_or_default(|(_, c)| c)));
                 }
             }),
             _ => content.push(c),
@@ -150,10 +150,10 @@ fn operand(word: &str, first: char) -> Result<Operand, String> {
     let is_name = |name: &str| name.chars().all(|c| c.is_alphanumeric() || c == '_');
     let read = match first {
         '.' if word == "." => Some(Operand::Dot),
-        '.' => Some(Operand::Field(word[1..].to_owned())).filter(|_| is_name(&word[1..])),
-        '$' => Some(Operand::Variable(word[1..].to_owned())).filter(|_| is_name(&word[1..])),
+        '.' => is_name(&word[1..]).then(|| Operand::Field(word[1..].to_owned())),
+        '$' => is_name(&word[1..]).then(|| Operand::Variable(word[1..].to_owned())),
         '-' | '+' | '0'..='9' => word.parse().ok().map(Operand::Number),
-        _ => Some(Operand::Name(word.to_owned())).filter(|_| !word.is_empty() && is_name(word)),
+        _ => (!word.is_empty() && is_name(word)).then(|| Operand::Name(word.to_owned())),
     };
     read.ok_or_else(|| format!("unexpected \"{}\"", if word.is_empty() { first.to_string() } else { word.to_owned() }))
 }

@@ -251,7 +251,7 @@ impl KnownTokens {
     /// Builds a request to resolve a token. If `of_leader` is set, the leader must answer. Otherwise any server may
     /// answer.
     pub(crate) fn question(&self, sources: Sources<'_>, id: String, of_leader: bool) -> Question {
-        let mark = sources.replica.map(Store::replica_mark).unwrap_or_default();
+        let mark = sources.replica.map_or_default(Store::replica_mark);
         // Omit the fingerprint if the replica has changed. With a fingerprint, the server could reply "unchanged". That
         // reply has no index, so the agent could not tell whether it is newer than the replica.
         let known = self.cached(&id).filter(|answer| answer.mark == mark).and_then(|answer| answer.token.as_ref());

@@ -557,7 +557,7 @@ impl Membership {
 
     /// Returns the servers that can receive this agent's calls for a remote datacenter.
     pub(super) fn servers_of(&self, datacenter: &str) -> Vec<PeerId> {
-        self.wan.as_ref().map(|wan| wan.servers_of(datacenter)).unwrap_or_default()
+        self.wan.as_ref().map_or_default(|wan| wan.servers_of(datacenter))
     }
 
     /// Returns the name and ID of each remote datacenter whose ID this server has stored on disk.

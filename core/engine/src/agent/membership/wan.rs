@@ -368,7 +368,7 @@ impl Wan {
 
     /// Returns the servers that can receive this server's calls for a remote datacenter.
     pub(super) fn servers_of(&self, datacenter: &str) -> Vec<PeerId> {
-        self.routes.get(datacenter).map(ServerRouter::ids).unwrap_or_default()
+        self.routes.get(datacenter).map_or_default(ServerRouter::ids)
     }
 
     /// Returns the datacenter and address of a remote server.

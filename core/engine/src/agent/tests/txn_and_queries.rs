@@ -93,7 +93,7 @@ fn limits_apply_to_read_and_write_transactions() {
         );
         assert_eq!(ask(&mut lone, request), Err(Error::TxnTooLong { count: 129, limit: 128 }));
         let key = Bytes::from(vec![b'k'; (64 << 10) + 1]);
-        let long = KvOp { key, ..op(verb.clone(), "") };
+        let long = KvOp { key, ..op(verb, "") };
         assert_eq!(ask(&mut lone, txn(vec![long])), Err(Error::KeyTooLarge { limit: 64 << 10 }));
     }
     let of_size = |size| KvOp { value: Bytes::from(vec![0; size]), ..op(Verb::Set, "k") };

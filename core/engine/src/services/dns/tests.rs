@@ -493,7 +493,7 @@ fn expected(kind: Kind, instances: &[Instance]) -> (BTreeSet<Data>, BTreeSet<(St
                 Data::Aaaa(_) => matches!(kind, Kind::Aaaa | Kind::Any),
                 _ => kind != Kind::Txt,
             };
-            answers.extend(Some(data).filter(|_| is_asked));
+            answers.extend(is_asked.then_some(data));
             continue;
         }
         let target = match (&data, service.address.is_empty()) {

@@ -74,7 +74,7 @@ impl Registrations {
             }
         }
 
-        let before = old.map(|old| old.size.with_checks(kept)).unwrap_or_default();
+        let before = old.map_or_default(|old| old.size.with_checks(kept));
         self.check_memory(size + ServiceSize::new(&valid.service).with_checks(kept + defined.len()) - before)
     }
 
@@ -97,7 +97,7 @@ impl Registrations {
     /// Returns the memory that a new definition of a check frees. The output stays.
     fn replaced_size(&self, id: &str) -> Size {
         let old = self.registry.check(id);
-        old.map(|old| old.size + self.registry.size_per_check(&old.entry.service_id)).unwrap_or_default()
+        old.map_or_default(|old| old.size + self.registry.size_per_check(&old.entry.service_id))
     }
 
     fn check_memory(&self, size: Size) -> Result<(), Error> {

@@ -136,7 +136,7 @@ pub(super) fn validate_service(
         return Err(invalid("Missing service name"));
     }
     check_meta(&definition.meta)?;
-    check_weights(definition.details.as_ref().map(|details| details.weights).unwrap_or_default())?;
+    check_weights(definition.details.as_ref().map_or_default(|details| details.weights))?;
     let mut service = definition.clone();
     let mut complete = std::mem::take(&mut service.checks);
     complete.retain(|check| match origin {

@@ -68,7 +68,7 @@ impl Registrations {
     /// Returns the checks that a client's service definition would register, with their IDs filled in. Returns an empty
     /// list if the definition is invalid.
     pub(crate) fn checks_defined_by(&self, definition: &ServiceDefinition) -> Vec<CheckDefinition> {
-        validate_service(definition, &self.options, Origin::Client).map(|valid| valid.checks).unwrap_or_default()
+        validate_service(definition, &self.options, Origin::Client).map_or_default(|valid| valid.checks)
     }
 
     /// Registers a service and deregisters any of its checks that the definition omits. Maintenance mode is preserved.

@@ -188,7 +188,7 @@ impl Registry {
 
     /// Returns the memory of the fields that a check repeats from `service`.
     pub(super) fn size_per_check(&self, service: &str) -> Size {
-        self.services.get(service).map(|service| service.size.per_check).unwrap_or_default()
+        self.services.get(service).map_or_default(|service| service.size.per_check)
     }
 
     fn size_of_service(&self, service: &Service) -> Size {

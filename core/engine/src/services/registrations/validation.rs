@@ -205,7 +205,7 @@ impl Keys {
             let (object, key) = (self.object, key.chars().take(KEY_CHARS).collect::<String>());
             let text = if is_unknown {
                 let near = nearest(&plain, self.known.iter().copied());
-                let suggestion = near.map(|near| format!(", did you mean {near}?")).unwrap_or_default();
+                let suggestion = near.map_or_default(|near| format!(", did you mean {near}?"));
                 format!("unknown key {key} of the {object}{suggestion}")
             } else if plain == "ports" {
                 format!("the {object}'s field `{key}` has no effect, except that its default entry sets the port")

@@ -414,7 +414,7 @@ impl Table {
 
     /// Returns the lock delay of a key.
     pub(super) fn delay_of(&self, key: &[u8]) -> Option<Delay> {
-        let pending = self.rows.get(key).map(|row| self.backlog.pending(&row)).unwrap_or_default();
+        let pending = self.rows.get(key).map_or_default(|row| self.backlog.pending(&row));
         pending.delay.or_else(|| self.locks.delay_of(key))
     }
 

@@ -260,7 +260,7 @@ impl<'a> Draft<'a> {
                 let entry = self.table.entry(&key);
                 let entry =
                     entry.ok_or_else(|| format!("failed to check session, key {} doesn't exist", quoted_key()))?;
-                let current = entry.session.map(|holder| holder.to_string()).unwrap_or_default();
+                let current = entry.session.map_or_default(|holder| holder.to_string());
                 if current != session {
                     let expected = quoted(session.as_bytes());
                     return Err(format!(

@@ -312,7 +312,7 @@ proptest! {
             let failing: Vec<usize> =
                 ops.iter().enumerate().filter(|(_, op)| play(&mut next, index, op).is_none()).map(|(at, _)| at).collect();
             let (outcome, touched) = transact(&mut s, &ops);
-            prop_assert_eq!(outcome.faults.iter().map(|fault| fault.op).collect::<Vec<_>>(), failing.clone());
+            prop_assert_eq!(&outcome.faults.iter().map(|fault| fault.op).collect::<Vec<_>>(), &failing);
             if failing.is_empty() {
                 model = next;
             } else {

@@ -208,7 +208,7 @@ impl Bench {
     }
 
     pub(crate) fn catalog_services(&self) -> Vec<Arc<Service>> {
-        self.node().map(|node| node.services).unwrap_or_default()
+        self.node().map_or_default(|node| node.services)
     }
 
     pub(crate) fn catalog_checks(&self) -> Vec<Arc<Check>> {

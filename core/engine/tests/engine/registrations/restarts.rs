@@ -74,7 +74,7 @@ fn compare_without_services(bench: &mut Bench) {
 }
 
 fn in_catalog(bench: &Bench, id: &str) -> String {
-    bench.catalog_check(id).map(|check| check.status.clone()).unwrap_or_default()
+    bench.catalog_check(id).map_or_default(|check| check.status.clone())
 }
 
 #[track_caller]

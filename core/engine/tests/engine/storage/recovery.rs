@@ -138,7 +138,7 @@ fn file_of(store: &Store, position: Position, members: &Configuration) -> Vec<u8
 
 /// Applies the recovered log entries to the recovered snapshot. Returns the resulting store and the last log position.
 fn state_of(recovered: &Recovered) -> (Store, Position) {
-    let mut store = recovered.snapshot.as_ref().map(|snapshot| snapshot.store.clone()).unwrap_or_default();
+    let mut store = recovered.snapshot.as_ref().map_or_default(|snapshot| snapshot.store.clone());
     let mut last = recovered.snapshot.as_ref().map_or(Position::START, |snapshot| snapshot.meta.position);
     assert_eq!(recovered.log.base, last, "the log starts at the snapshot's position");
     for entry in &recovered.log.entries {

@@ -11,7 +11,7 @@ use lictor_core::api::acl::{
 };
 use lictor_core::api::{ReadOptions, Response};
 use lictor_core::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 use uuid::Uuid;
 
 use super::{all_of, noun, summaries};
@@ -325,7 +325,7 @@ async fn form(
 
 /// Renders a checkbox for each policy or role, and adds their names to `names`. The records in `linked` always get a
 /// checked box, even if the user cannot read them.
-async fn choices(reader: &Reader<'_>, records: Records, linked: &[Link], names: &mut BTreeMap<Uuid, String>) -> Markup {
+async fn choices(reader: &Reader<'_>, records: Records, linked: &[Link], names: &mut BTreeMap<Uuid, String>) -> Html {
     let all = reader.records(all_of(records)).await.map(|all| summaries(&all));
     let known = all.as_deref().unwrap_or_default();
     names.extend(known.iter().map(|one| (one.id, one.name.clone())));

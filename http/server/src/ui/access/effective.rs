@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use lictor_api::text;
 use lictor_core::acl::{Access, Policy};
 use lictor_core::api::acl::{Grants, Query, Records, RuleSet};
-use maud::{Markup, html};
+use maud::{Html, html};
 use uuid::Uuid;
 
 use crate::ui::forms;
@@ -40,7 +40,7 @@ struct Rule {
 
 /// Renders the effective permissions of a token or role in the page's datacenter. Merges the rules from `grants` with
 /// any rules that are stored directly in the token (`own`).
-pub(super) async fn render(reader: &Reader<'_>, grants: &Grants, own: Option<RuleSet>) -> Result<Markup, Failure> {
+pub(super) async fn render(reader: &Reader<'_>, grants: &Grants, own: Option<RuleSet>) -> Result<Html, Failure> {
     let place = reader.place;
     let mut sources = sources(reader, grants).await?;
     sources.extend(own.map(|rules| Source { policy: None, name: "the token itself".to_owned(), rules }));
@@ -112,7 +112,7 @@ fn rules_of(policy: &Policy) -> Vec<(Scope, Access)> {
     named.chain(general.filter_map(|(resource, access)| Some(((resource, None), (*access)?)))).collect()
 }
 
-fn rule_table(place: &Place, rules: &[Rule], sources: &[Source]) -> Markup {
+fn rule_table(place: &Place, rules: &[Rule], sources: &[Source]) -> Html {
     let paged = Paged::detail(place, rules);
     let rows = html! {
         @for rule in paged.rows {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use similar::{ChangeTag, TextDiff};
 
 use crate::ui::widgets::{clip, count};
@@ -18,7 +18,7 @@ const SHOWN_LINES: usize = 1000;
 const LINE_BYTES: usize = 2048;
 
 /// Renders the changes from `old` to `new`. `legend` holds the labels for the two values.
-pub(in crate::ui) fn render(old: &[u8], new: &[u8], legend: [&str; 2]) -> Markup {
+pub(in crate::ui) fn render(old: &[u8], new: &[u8], legend: [&str; 2]) -> Html {
     if old == new {
         return html! { p.empty { "The values are identical." } };
     }

@@ -7,7 +7,7 @@ use lictor_core::api::history::{self, Answer, Scope, Version};
 use lictor_core::api::kv::{Entry, Key};
 use lictor_core::api::{Consistency, ReadOptions, Response};
 use lictor_core::id::Index;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warp::http::StatusCode;
 
 use super::{lifetime, size};
@@ -41,12 +41,12 @@ async fn versions(reader: &Reader<'_>, key: &Key, limit: usize) -> Result<Option
 }
 
 /// Renders the tabs that switch between a key's value and its history, or nothing if the key has no history.
-pub(super) async fn tabs_if_enabled(reader: &Reader<'_>, key: &Key) -> Markup {
+pub(super) async fn tabs_if_enabled(reader: &Reader<'_>, key: &Key) -> Html {
     let has_history = matches!(versions(reader, key, 1).await, Ok(Some((versions, _))) if !versions.is_empty());
     html! { @if has_history { (tabs(reader.place, key)) } }
 }
 
-fn tabs(place: &Place, key: &Key) -> Markup {
+fn tabs(place: &Place, key: &Key) -> Html {
     html! {
         nav.tabs aria-label="Views of the key" {
             @for (label, page) in [("Value", Page::Key(key.clone())), ("History", Page::KeyTool(KeyTool::History, key.clone()))] {
@@ -110,8 +110,8 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
 }
 
 /// Renders a diff from the key's current value (`newest`) to `version`, and a button that rolls back to `version`.
-fn comparison(place: &Place, version: &Version, newest: &Version, has_ttl: bool) -> Markup {
-    let value = |entry: &Option<Arc<Entry>>| entry.as_ref().map(|entry| entry.value.clone()).unwrap_or_default();
+fn comparison(place: &Place, version: &Version, newest: &Version, has_ttl: bool) -> Html {
+    let value = |entry: &Option<Arc<Entry>>| entry.as_ref().map_or_default(|entry| entry.value.clone());
     let (label, effect) = (
         format!("Version {}", version.index.0),
         match version.entry {

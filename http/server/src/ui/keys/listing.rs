@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use lictor_api::text;
 use lictor_core::api::kv::{Entry, Key};
 use lictor_core::id::Index;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{search, size};
 use crate::ui::editor::diff::as_text;
@@ -46,13 +46,13 @@ impl Item {
 
 /// Renders one page of a folder's listing. If there is a search text, lists the matching keys at any depth under the
 /// folder.
-pub(super) async fn render(reader: &Reader<'_>, prefix: &Key) -> Markup {
+pub(super) async fn render(reader: &Reader<'_>, prefix: &Key) -> Html {
     let place = reader.place;
     let table = table(reader, prefix).await.unwrap_or_else(|failure| load_error(&failure));
     html! { (search_field(place, "Search this folder and its subfolders")) (table) }
 }
 
-async fn table(reader: &Reader<'_>, prefix: &Key) -> Result<Markup, Failure> {
+async fn table(reader: &Reader<'_>, prefix: &Key) -> Result<Html, Failure> {
     let sorted = Place {
         sort: if reader.place.sort.is_empty() { "name" } else { &reader.place.sort }.to_owned(),
         ..reader.place.clone()
@@ -108,7 +108,7 @@ async fn measured(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Item>, Failur
     Ok(items.into_values().collect())
 }
 
-fn row(reader: &Reader<'_>, prefix: &Key, item: &Item, is_folder: bool) -> Markup {
+fn row(reader: &Reader<'_>, prefix: &Key, item: &Item, is_folder: bool) -> Html {
     let key = &item.key;
     let name =
         if key == prefix { "(key with the same name as this folder)".to_owned() } else { text(&key[prefix.len()..]) };
@@ -133,7 +133,7 @@ fn row(reader: &Reader<'_>, prefix: &Key, item: &Item, is_folder: bool) -> Marku
 }
 
 /// Renders the start of a value on one line.
-fn preview(value: &[u8]) -> Markup {
+fn preview(value: &[u8]) -> Html {
     let start = &value[..value.len().min(PREVIEW_BYTES + 4)];
     // Truncation may split a character, which must not cause the value to be treated as binary.
     let valid = str::from_utf8(start).err().filter(|error| error.error_len().is_none() && start.len() < value.len());

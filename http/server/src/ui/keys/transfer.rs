@@ -13,7 +13,7 @@ use lictor_core::api::txn::{self, KvOp, Op, Verb};
 use lictor_core::api::{ReadOptions, Response};
 use lictor_core::id::Index;
 use lictor_core::text_file;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use serde::Serialize as _;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use warp::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -64,7 +64,7 @@ pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &C
         Ok(Err(failure)) => return Refusal::new(failure.status(), failure.to_string()).into_response(),
         Err(busy) => return busy,
     };
-    let mut file = send::page(StatusCode::OK, PreEscaped(json), visitor.memory, client).await;
+    let mut file = send::page(StatusCode::OK, Html::from_already_escaped(json), visitor.memory, client).await;
     if file.status() == StatusCode::OK {
         file.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         file.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
@@ -204,7 +204,7 @@ impl Plan {
         Ok(())
     }
 
-    fn render(&self) -> Markup {
+    fn render(&self) -> Html {
         let replaced = self.writes.iter().filter(|op| op.index != Index(0)).count();
         let mut writes: Vec<_> = self.writes.iter().collect();
         writes.sort_by_key(|op| op.index == Index(0));
@@ -244,18 +244,12 @@ async fn write(visitor: Visitor<'_>, batch: &[KvOp]) -> Result<(), Failure> {
     let request = txn::Request { ops: batch.iter().cloned().map(Op::Kv).collect(), read: ReadOptions::default() };
     let Response::Txn(outcome) = visitor.send(request.into()).await? else { return Err(forms::unexpected()) };
     let Some(fault) = outcome.faults.first() else { return Ok(()) };
-    let key = batch.get(fault.op).map(|op| text(&op.key)).unwrap_or_default();
+    let key = batch.get(fault.op).map_or_default(|op| text(&op.key));
     Err(conflict(format!("{}: {}", name(&key), fault.what)))
 }
 
 /// Renders the import form with the submitted `data` and `prefix`, and a preview of `plan`.
-fn import_form(
-    place: &Place,
-    folder: &Key,
-    [data, prefix]: [&str; 2],
-    plan: Option<&Plan>,
-    notice: &Markup,
-) -> Content {
+fn import_form(place: &Place, folder: &Key, [data, prefix]: [&str; 2], plan: Option<&Plan>, notice: &Html) -> Content {
     let writes = plan.map_or(0, |plan| plan.writes.len());
     let fields = html! {
         @if let Some(plan) = plan { (plan.render()) (hidden("seen", plan.digest())) }
@@ -290,7 +284,7 @@ pub(super) async fn import(visitor: Visitor<'_>, folder: &Key, form: &Form<'_>) 
             Err(failure) => (None, Some(failure)),
         },
     };
-    let notice = failure.as_ref().map(forms::unsaved).unwrap_or_default();
+    let notice = failure.as_ref().map_or_default(forms::unsaved);
     let content = import_form(place, folder, [&data, &prefix], plan.as_ref(), &notice);
     Ok(Submitted::Shown(Content { status: failure.map_or(StatusCode::OK, |failure| failure.status()), ..content }))
 }

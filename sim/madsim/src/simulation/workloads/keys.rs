@@ -96,7 +96,7 @@ impl KeyClient {
 
     pub(super) async fn put(&mut self, agent: usize, key: &str, size: usize, cas: Option<u64>) {
         let (operation, value) = self.new_put(key, size, cas.map_or(PutMode::Set, |index| PutMode::Cas(Index(index))));
-        let condition = cas.map(|index| format!("?cas={index}")).unwrap_or_default();
+        let condition = cas.map_or_default(|index| format!("?cas={index}"));
         let _ = self.perform(agent, (operation, Request::put(format!("/v1/kv/{key}{condition}"), value)), done).await;
     }
 

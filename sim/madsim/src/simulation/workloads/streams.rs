@@ -92,7 +92,7 @@ impl Mirror {
     async fn follow(&mut self, agent: usize) -> io::Result<()> {
         let mut previous_at = elapsed();
         let run = Rc::clone(&self.client.run);
-        let resumption = self.cursor.as_ref().map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
+        let resumption = self.cursor.as_ref().map_or_default(|cursor| format!("&cursor={cursor}"));
         let open = async {
             let mut connection = Connection::open(&run, &run.agents[agent]).await?;
             connection.send(&Request::get(format!("/v1/changes?prefix={SHARED}&heartbeat=1s{resumption}"))).await?;

@@ -104,8 +104,8 @@ impl Coordinator {
 
     pub(super) fn finish(&mut self, now: Instant) {
         let silent = |node: &&String| !self.nodes.has_acknowledged(node);
-        let not_started = self.rollout.as_ref().map(Rollout::not_started).unwrap_or_default();
-        let left = self.rollout.as_ref().map(Rollout::left).unwrap_or_default();
+        let not_started = self.rollout.as_ref().map_or_default(Rollout::not_started);
+        let left = self.rollout.as_ref().map_or_default(Rollout::left);
         let expected = self
             .expected
             .nodes

@@ -189,7 +189,7 @@ impl Lookup {
                 }
             }
             (LookupRequest::Services(name), Ok(Response::NodeServices(read))) => {
-                let services = read.value.map(|node| node.services).unwrap_or_default();
+                let services = read.value.map_or_default(|node| node.services);
                 let services: Vec<(&str, &[String])> = services
                     .iter()
                     .map(|service| (service.id.as_str(), service.tags.as_deref().unwrap_or_default()))

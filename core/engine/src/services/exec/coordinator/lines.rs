@@ -91,7 +91,7 @@ mod tests {
             lines_read.extend(push(&mut lines, rest));
             let last = lines.finish("a");
             let mut again = lines_read.iter().map(|line| format!("{line}\n")).collect::<String>();
-            again.push_str(&last.map(|line| String::from_utf8_lossy(&line).into_owned()).unwrap_or_default());
+            again.push_str(&last.map_or_default(|line| String::from_utf8_lossy(&line).into_owned()));
             prop_assert_eq!(again, text);
         }
 

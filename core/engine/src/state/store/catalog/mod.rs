@@ -123,7 +123,7 @@ impl Catalog {
     /// Returns the IDs of a service's checks.
     pub(in crate::state::store) fn check_ids_of(&self, node: &str, service_id: &str) -> Vec<Name> {
         let service_id = Name::of(service_id);
-        self.row(node).map(|row| row.check_ids_of(&service_id).cloned().collect()).unwrap_or_default()
+        self.row(node).map_or_default(|row| row.check_ids_of(&service_id).cloned().collect())
     }
 
     /// Returns a check of a node or of one of its services.

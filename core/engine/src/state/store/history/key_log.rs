@@ -179,7 +179,7 @@ impl KeyLog {
 
     /// Returns the version with this number. `index` must be the version's [index](Self::index_of).
     pub(super) fn version(&self, table: &Table, number: usize, index: Index) -> Version {
-        let Stamp { time, accessor } = self.event_of(number).map(|event| event.stamp).unwrap_or_default();
+        let Stamp { time, accessor } = self.event_of(number).map_or_default(|event| event.stamp);
         Version { key: self.key.clone(), index, time, accessor, entry: self.entry_of(table, number) }
     }
 }
