@@ -21,9 +21,7 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{
-    Cluster, access, bootstrap, cleanup, kinds, login, pools, recipes, resolvers, upgrade, wan_keys,
-};
+use crate::workload::{Cluster, access, bootstrap, cleanup, kinds, login, pools, recipes, resolvers, wan_keys};
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 use preset::{ClientAgents, Preset, Scale};
@@ -319,12 +317,6 @@ impl Plan {
             fault::add_founding_crashes(&mut rng, &mut plan.faults);
             if !plan.pool.as_ref().is_some_and(|pool| pool.expects) {
                 plan.hosts[1..].iter_mut().for_each(|host| host.joins = !host.client);
-            }
-        }
-        if let Some(settings) = plan.workloads.get_mut(upgrade::KIND.key) {
-            upgrade::draw_release(seed, settings);
-            if name.name == mixed::NAME {
-                upgrade::prefer_previous_release(seed, settings);
             }
         }
         if plan.has(recipes::KIND.key) {

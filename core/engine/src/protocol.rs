@@ -1,6 +1,9 @@
 //! Versions of the protocol, which covers the messages between agents and the commands in the Raft log.
 //!
-//! - Version 7 is the base version, that of release 0.1.1. Every agent of a cluster supports it.
+//! A live agent must support [`Protocol::FLOOR`]. The earlier versions remain because stored logs and snapshots use them,
+//! and because a message is still encoded in the oldest version that fits.
+//!
+//! - Version 7 is the base version, that of release 0.1.1.
 //! - Version 8 records the active version in a log entry. Prepared queries can filter by metadata and ignore checks.
 //! - Version 9 adds:
 //!   - policies, roles, and tokens with accessors and expiry
@@ -33,7 +36,8 @@
 //!   An agent can report the results of its existing checks with its own token.
 //!   It can read its own catalog rows in pages. The store records whether the cluster is older than this version.
 //!   A leader can ask its followers whether their gossip works.
-//! - Version 14 is that of release 0.7.0. Its messages and commands are those of version 13.
+//! - Version 14 marks an agent's own catalog writes, and adds queries about removed members.
+//! - Version 15 is that of release 0.8.0. Its messages and commands are those of version 14.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
@@ -53,12 +57,23 @@ pub const PROTOCOL_TAG: &str = "lictor_protocol";
 /// The member tag that holds an agent's gossip protocol version.
 pub const GOSSIP_TAG: &str = "lictor_gossip";
 
+/// The sentence that ends each message about an agent below [`Protocol::FLOOR`].
+pub(crate) const REMEDY: &str = "Upgrade to Lictor 0.7.0 or later there, and remove any max_protocol below 14";
+
 /// A version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Protocol(pub u16);
 
 impl Protocol {
-    /// The base version, which every agent supports.
+    /// The version of an empty store, and of every encoding that uses nothing newer.
+    pub const BASE: Self = Self::V7;
+    /// The oldest version that another agent must support. It is that of the previous release. A leader activates it
+    /// before serving anything.
+    pub const FLOOR: Self = Self::V14;
+    /// The newest version that this build supports.
+    pub const NEWEST: Self = Self::V15;
+
+    /// The first version with a stable encoding.
     pub const V7: Self = Self(7);
     /// Adds a log entry that records the cluster's active protocol version.
     pub const V8: Self = Self(8);
@@ -75,8 +90,8 @@ impl Protocol {
     pub const V13: Self = Self(13);
     /// Marks an agent's own catalog writes, and adds queries about removed members.
     pub const V14: Self = Self(14);
-    /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::V14;
+    /// Changes no message or command.
+    pub const V15: Self = Self(15);
 
     /// Returns the file format version to write while this protocol version is active.
     ///
@@ -84,20 +99,20 @@ impl Protocol {
     /// still read all files. Under a later protocol, the result is the protocol's own number.
     #[must_use]
     pub(crate) fn of_files(self, base: u32) -> u32 {
-        if self == Self::default() { base } else { self.0.into() }
+        if self == Self::BASE { base } else { self.0.into() }
     }
 
     /// Returns the protocol version that corresponds to a file format version, or `None` if the format version is unknown.
     #[must_use]
     pub(crate) fn from_files(version: u32, base: u32) -> Option<Self> {
-        (Self::V7.0..=Self::NEWEST.0).map(Self).find(|protocol| protocol.of_files(base) == version)
+        (Self::BASE.0..=Self::NEWEST.0).map(Self).find(|protocol| protocol.of_files(base) == version)
     }
 }
 
-/// The default is the base version.
+/// The default is the version of an empty store or log. It says nothing about another agent.
 impl Default for Protocol {
     fn default() -> Self {
-        Self::V7
+        Self::BASE
     }
 }
 

@@ -10,7 +10,6 @@ use lictor_core::gossip::message::Message as Gossip;
 use lictor_core::gossip::packet::{self, Packer};
 use lictor_core::id::{CallId, Incarnation, Index, Round, Term};
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Entry, Message, MessageKind, Payload};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward};
@@ -74,8 +73,8 @@ impl Fault for Stranger {
                     address,
                     cluster,
                     body,
-                    knows: Protocol::default(),
-                    reads: Protocol::default(),
+                    knows: config.protocol,
+                    reads: config.protocol,
                 };
                 world.feed(to, Input::Message(envelope));
             }

@@ -388,12 +388,4 @@ mod tests {
         let intervals: BTreeSet<u64> = small.map(|plan| plan.pool.unwrap().sync_ms).collect();
         assert_eq!(intervals, [3_000, 60_000].into());
     }
-
-    #[test]
-    fn upgrades_start_mainly_at_the_previous_release() {
-        let releases: Vec<u64> =
-            large_worlds(0..10 * BLOCK).filter_map(|plan| plan.workloads.get("upgrade")?["from"].as_u64()).collect();
-        let previous = releases.iter().filter(|from| Some(*from) == releases.iter().max()).count();
-        assert!(previous * 2 > releases.len() && previous < releases.len(), "{releases:?}");
-    }
 }

@@ -267,7 +267,7 @@ pub const SCENARIOS: [Scenario; 33] = [
     },
     Scenario {
         name: "upgrade",
-        about: "a rolling upgrade with some rollbacks, while users send requests that need the new version",
+        about: "a rolling upgrade with some rollbacks, while users write through the upgraded agents",
         preset: Preset {
             servers: &[1, 2, 3, 3, 3, 5, 5],
             client_agents: ClientAgents::Many,
@@ -350,8 +350,7 @@ pub const SCENARIOS: [Scenario; 33] = [
     },
     Scenario {
         name: "wan-versions",
-        about: "two datacenters with different protocol versions; with ACLs, token replication falls back to listing all \
-             tokens",
+        about: "two datacenters with different protocol versions",
         preset: Preset {
             servers: &[1, 1, 2, 3],
             datacenters: &[2],

@@ -1,6 +1,6 @@
-//! Simulates a rolling upgrade. An operator upgrades the agents one at a time and occasionally rolls one back, while
-//! users send requests that only the new build supports. The previous release is simulated by limiting an agent's
-//! protocol version. If that release has the newest protocol version, the upgrade is only a rolling restart.
+//! Simulates a rolling upgrade from the previous release. An operator upgrades the agents one at a time and occasionally
+//! rolls one back, while users write through the upgraded agents. The previous release is simulated by limiting an
+//! agent's protocol version. If that release has the newest protocol version, the upgrade is only a rolling restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,13 +18,12 @@ use lictor_core::rng::Rng;
 use lictor_core::store::Command;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::client::{Clients, Step, Traffic, Turn};
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::CheckOutcome;
 use crate::event_log::name;
-use crate::kernel::rng::{RngExt as _, Stream, stream};
+use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
@@ -32,56 +31,33 @@ use crate::{require, violation};
 /// The registry entry of this workload.
 pub(crate) const KIND: Kind = Kind {
     key: "upgrade",
-    draw: |rng, cluster| json(&Settings { from: Protocol::V7, plan: UpgradePlan::draw(rng, cluster.election_ms) }),
-    build: |_, settings| match read::<Settings>(settings)? {
-        settings if (Protocol::V7..=Protocol::NEWEST).contains(&settings.from) => {
-            let pause_ms = settings.plan.ask_ms;
-            Ok(Clients::boxed(Upgrade::new(settings), 2, pause_ms))
-        }
-        _ => Err(format!("`from` must be a protocol version from {} to {}", Protocol::V7, Protocol::NEWEST)),
+    draw: |rng, cluster| json(&UpgradePlan::draw(rng, cluster.election_ms)),
+    build: |_, settings| {
+        let mut plan = read::<UpgradePlan>(settings)?;
+        plan.from = runnable_protocol("from", plan.from)?;
+        let pause_ms = plan.ask_ms;
+        Ok(Clients::boxed(Upgrade::new(plan), 2, pause_ms))
     },
 };
 
-/// Draws the released protocol version that a seed upgrades from. Favors the oldest and the latest release.
-pub(crate) fn draw_release(seed: u64, settings: &mut Value) {
-    settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&RELEASES));
-}
-
-/// Usually replaces the drawn release with the previous one, from which three seeds in four then upgrade.
-pub(crate) fn prefer_previous_release(seed: u64, settings: &mut Value) {
-    if !stream(seed, Stream::Workload("upgrade release", 1)).one_in(3) {
-        settings["from"] = json(&RELEASES[RELEASES.len() - 1]);
+/// Returns the protocol version with which agents run if a plan's `field` asks for `version`. Plans of earlier releases
+/// may name a version below the floor, which is raised.
+pub(super) fn runnable_protocol(field: &str, version: Protocol) -> Result<Protocol, String> {
+    if !(Protocol::BASE..=Protocol::NEWEST).contains(&version) {
+        return Err(format!("`{field}` must be a protocol version from {} to {}", Protocol::FLOOR, Protocol::NEWEST));
     }
+    Ok(version.max(Protocol::FLOOR))
 }
-
-/// The protocols of the releases. The oldest and the newest are drawn twice as often.
-const RELEASES: [Protocol; 8] = [
-    Protocol::V7,
-    Protocol::V7,
-    Protocol::V9,
-    Protocol::V10,
-    Protocol::V11,
-    Protocol::V12,
-    Protocol::V13,
-    Protocol::V13,
-];
 
 /// The operator's pause once three quarters of the fault phase have passed, and the upgrade must be completed.
 const HURRIED_PAUSE: Duration = Duration::from_millis(100);
 
-/// The workload's entry in a plan. It extends [`UpgradePlan`], which is public and cannot gain fields.
-#[derive(Serialize, Deserialize)]
-struct Settings {
-    /// The newest protocol version that the previous build supports.
-    #[serde(default)]
-    from: Protocol,
-    #[serde(flatten)]
-    plan: UpgradePlan,
-}
-
 /// The settings of the upgrade workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UpgradePlan {
+    /// The newest protocol version that the previous build supports.
+    #[serde(default)]
+    pub from: Protocol,
     /// The minimum and maximum pause between the upgrades of two agents.
     pub pause_ms: (u64, u64),
     /// The range of an agent's downtime during its upgrade.
@@ -98,6 +74,7 @@ impl UpgradePlan {
         let pause = *rng.pick(&[500, 2_000, 5_000]);
         let ask = *rng.pick(&[100, 500]);
         Self {
+            from: Protocol::FLOOR,
             pause_ms: (pause / 4, pause),
             // In practice, replacing a binary takes long enough for the other agents to notice the outage.
             down_ms: (2 * election_ms, 6 * election_ms),
@@ -116,10 +93,8 @@ counts! {
         put_back: "rolled back",
         /// Servers that were not added to the cluster because their build was too old.
         too_old: "too old to be added",
-        /// Requests that were rejected because not all servers were upgraded yet.
-        not_yet: "new requests refused before the upgrade",
-        /// Successful requests that needed the new build.
-        done: "new requests succeeded",
+        /// Successful requests at upgraded agents.
+        done: "requests to upgraded agents succeeded",
     }
 }
 
@@ -133,8 +108,6 @@ enum Build {
 /// The upgrade workload, which simulates the operator and the users.
 #[derive(Debug)]
 struct Upgrade {
-    /// The newest protocol version that the previous build supports.
-    from: Protocol,
     plan: UpgradePlan,
     rng: Rng,
     /// The outdated servers, keyed by host. A server is *outdated* if it was set up with the previous build although
@@ -147,9 +120,8 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    fn new(Settings { from, plan }: Settings) -> Self {
+    fn new(plan: UpgradePlan) -> Self {
         Self {
-            from,
             plan,
             rng: Rng::seeded(0),
             outdated: BTreeMap::new(),
@@ -161,10 +133,10 @@ impl Upgrade {
 
     /// Returns the build of a host. The host's protocol version shows the build, unless both builds have the same one.
     fn build_of(&self, world: &World, host: usize) -> Build {
-        let is_new = if self.from == Protocol::NEWEST {
+        let is_new = if self.plan.from == Protocol::NEWEST {
             self.switched.contains(&host)
         } else {
-            world.hosts[host].config.protocol > self.from
+            world.hosts[host].config.protocol > self.plan.from
         };
         if is_new { Build::New } else { Build::Previous }
     }
@@ -185,7 +157,7 @@ impl Upgrade {
             Build::Previous => {
                 self.steps.put_back += 1;
                 self.switched.remove(&host);
-                self.from
+                self.plan.from
             }
             Build::New => {
                 self.steps.upgraded += 1;
@@ -219,7 +191,7 @@ impl Upgrade {
         {
             return;
         }
-        let may_go_back = world.agents().all(|(_, agent)| !is_upgraded(agent, self.from));
+        let may_go_back = world.agents().all(|(_, agent)| !is_upgraded(agent, self.plan.from));
         let wanted = if goes_back && may_go_back { Build::Previous } else { Build::New };
         if self.build_of(world, host) != wanted {
             self.replace(world, host, wanted);
@@ -232,7 +204,7 @@ impl Upgrade {
         for (host, server) in &self.outdated {
             let target = &world.hosts[*host];
             require!(
-                target.server != *server || target.has_known > self.from || !members.is_member(target.config.id),
+                target.server != *server || target.has_known > self.plan.from || !members.is_member(target.config.id),
                 "upgrade/outdated-not-added",
                 [Server(*server)],
                 "{} was added to the cluster, although it does not support the active protocol version",
@@ -244,13 +216,12 @@ impl Upgrade {
 }
 
 impl Traffic for Upgrade {
-    /// Sends an upgraded agent a request that an earlier protocol cannot express.
+    /// Sends an upgraded agent a request with fields that the base encoding lacks.
     fn next(&mut self, world: &mut World, Turn { rng, host, .. }: Turn<'_>) -> Option<Step> {
         if self.build_of(world, host) == Build::Previous || world.phase() != Phase::Faults && self.steps.done > 0 {
             return None;
         }
         self.asked += 1;
-        // A query's metadata needs protocol 8, an expiring key needs 10, and attribution needs 11.
         if rng.one_in(3) {
             let key = format!("upgrade/{}", self.asked % 4);
             let put = ExpiringPut::new(key.into(), "expires".into(), 0, PutMode::Set, Duration::from_secs(2));
@@ -264,13 +235,11 @@ impl Traffic for Upgrade {
 
     /// Reads each new query back, so that its new fields also travel in a reply.
     fn answered(&mut self, _: &mut World, _: Turn<'_>, call: OpenCall, answer: Answer) -> Result<Option<Step>, String> {
-        match answer {
-            Answer::Reply(Ok(_))
-                if Protocol::needed_by(&call.call.request) > self.from || call.attribution.is_some() =>
-            {
-                self.steps.done += 1;
+        match &answer {
+            Answer::Reply(Ok(_)) => self.steps.done += 1,
+            Answer::Reply(Err(error @ Error::NotYet { .. })) => {
+                return Err(format!("both releases support the request, but it has failed: {error}"));
             }
-            Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
             _ => {}
         }
         let Answer::Reply(Ok(Response::QueryCreated(id))) = answer else { return Ok(None) };
@@ -291,7 +260,7 @@ impl Workload for Upgrade {
     }
 
     fn configure(&self, _: usize, config: &mut Config) {
-        config.protocol = self.from;
+        config.protocol = self.plan.from;
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
@@ -314,8 +283,8 @@ impl Workload for Upgrade {
         // The previous build has no defense against the operator's mistakes.
         let is_new_server = change == HostChange::Wiped && world.hosts[host].config.server && !world.mistakes.has_begun;
         let in_force = world.record.model.needed_at(world.record.raft.commit());
-        if is_new_server && world.phase() == Phase::Faults && in_force > self.from && !self.rng.one_in(4) {
-            world.hosts[host].config.protocol = self.from;
+        if is_new_server && world.phase() == Phase::Faults && in_force > self.plan.from && !self.rng.one_in(4) {
+            world.hosts[host].config.protocol = self.plan.from;
             self.outdated.insert(host, world.hosts[host].server);
         }
         Ok(())
@@ -328,7 +297,7 @@ impl Workload for Upgrade {
             if world.agent(host).is_none() {
                 self.switched.insert(host);
                 world.hosts[host].config.protocol = Protocol::NEWEST;
-            } else if world.hosts[host].config.protocol == self.from {
+            } else if world.hosts[host].config.protocol == self.plan.from {
                 self.replace(world, host, Build::New);
             }
         }
@@ -353,7 +322,7 @@ impl Workload for Upgrade {
         };
         let members = leader.raft().members();
         let servers = world.hosts.iter().filter(|host| members.is_member(host.config.id));
-        let known_to_all = servers.map(|host| host.config.protocol).min().unwrap_or_default();
+        let known_to_all = servers.map(|host| host.config.protocol).min().unwrap_or(Protocol::FLOOR);
         let in_force = leader.store().protocol();
         require!(
             in_force >= known_to_all,

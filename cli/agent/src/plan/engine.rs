@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use lictor_core::api::agent::{Definitions, Settings};
 use lictor_core::config::{Acl, Config, Encryption, Gossip, Limits, Local};
 use lictor_core::id::PeerId;
-use lictor_core::protocol::Protocol;
 use lictor_core::raft;
 use uuid::Uuid;
 
@@ -76,8 +75,7 @@ pub(super) fn config(
         autopilot: autopilot::settings(config)?,
         acl,
         raft: raft::Options::with_multiplier(settings.raft_multiplier),
-        // `max_protocol` may name the version of a later release, so cap it at the newest supported version.
-        protocol: Protocol(config.max_protocol()?).min(Protocol::NEWEST),
+        protocol: validate::max_protocol(config.max_protocol()?)?,
         limits,
         settings: settings.clone(),
         ..Config::new(PeerId(Uuid::nil()), settings.node_name, addresses.gossip)

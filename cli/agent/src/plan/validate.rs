@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use lictor_core::gossip::Key;
 use lictor_core::id::PeerId;
 use lictor_core::keyring::parse_key;
+use lictor_core::protocol::Protocol;
 use uuid::Uuid;
 
 use crate::settings::PROTOCOLS;
@@ -38,6 +39,20 @@ pub(crate) fn protocol(version: Option<i64>, server: bool) -> Result<(), String>
     Err(format!(
         "Failed to start Lictor {role}: Protocol version '{version}' too {how}. Must be in range: [{least}, {most}]"
     ))
+}
+
+/// Returns the newest protocol that the agent uses. `limit` may name the version of a later release.
+///
+/// Raising a limit below the floor silently would destroy the rollback that the operator wants to keep.
+pub(crate) fn max_protocol(limit: u16) -> Result<Protocol, String> {
+    let floor = Protocol::FLOOR;
+    if Protocol(limit) < floor {
+        return Err(format!(
+            "max_protocol is {limit}, but this release needs protocol {floor} or later. Set max_protocol to {floor} to \
+             keep a rollback to 0.7.0 possible, or remove it. To keep a rollback to an earlier release, stay on 0.7.0"
+        ));
+    }
+    Ok(Protocol(limit).min(Protocol::NEWEST))
 }
 
 /// Parses a gossip encryption key. An empty string means no key.
@@ -78,6 +93,12 @@ mod tests {
         assert!(encryption_key(Some("pUqJrVyVRj5jsiYEkM/tFQ==")).unwrap().is_some());
         let why = encryption_key(Some("bad")).unwrap_err();
         assert_eq!(why, "Invalid encryption key: illegal base64 data at input byte 0");
+    }
+
+    #[test]
+    fn max_protocol_below_the_floor_is_refused_with_the_remedy() {
+        assert_eq!([14, 15, 99].map(max_protocol), [Ok(Protocol::V14), Ok(Protocol::V15), Ok(Protocol::NEWEST)]);
+        assert!(max_protocol(13).unwrap_err().contains("Set max_protocol to 14"));
     }
 
     #[test]

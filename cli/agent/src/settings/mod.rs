@@ -582,8 +582,8 @@ settings! {
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
         /// Highest version of Lictor's agent-to-agent protocol that this agent uses. The cluster switches to a new
         /// version only when all servers allow it. To keep an upgrade reversible, limit one server in each datacenter
-        /// to the old release's protocol version.
-        max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", in Protocol::default().0.., "-max-protocol=<number>";
+        /// to the old release's protocol version. The lowest value is 14.
+        max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", "-max-protocol=<number>";
     }
     "Initial autopilot settings" {
         /// Lets the leader remove failed servers from the raft configuration, for example once a replacement is ready.

@@ -15,7 +15,6 @@ use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
 use crate::peers::link::WriteNote;
 use crate::peers::packet::{Audit, Notes};
-use crate::protocol::Protocol;
 use crate::raft::{Entry, Event, Payload};
 use crate::rare::Choice;
 use crate::recovery::{LOG_BYTES, needed};
@@ -104,8 +103,7 @@ impl Agent {
 
         if known.is_us {
             let unapplied = self.raft.log().from(self.raft.applied().index.next());
-            let needed_by_id = self.own_log.identity().map_or_else(Protocol::default, |_| Protocol::V11);
-            self.leadership.become_leader(&self.cx, needed(unapplied).max(needed_by_id));
+            self.leadership.become_leader(&self.cx, needed(unapplied));
         } else {
             self.leadership.become_follower();
             self.calls.settling.clear();

@@ -40,6 +40,9 @@ impl Agent {
             if self.services.registrations.has_hidden_services() {
                 conditions.push(Condition::new(Level::Warning, Kind::HiddenServices));
             }
+            for name in &self.membership.view().old_agents.datacenters {
+                conditions.push(Condition { level: Level::Failing, kind: Kind::OldDatacenter, detail: name.clone() });
+            }
             conditions.extend(self.gossip_port_condition());
             conditions.extend(self.session_conditions());
         } else {

@@ -120,9 +120,10 @@ impl Context {
         self.config.limits.max_wait + self.config.limits.max_wait / JITTER_FRACTION
     }
 
-    /// Returns the newest protocol version that both this agent and `peer` are known to support.
+    /// Returns the newest protocol version that both this agent and `peer` support. An unknown peer is taken to support
+    /// the floor, because this agent would refuse its answer otherwise.
     pub(super) fn reads(&self, peer: PeerId) -> Protocol {
-        self.protocol_of(peer).unwrap_or_default().min(self.config.protocol)
+        self.protocol_of(peer).unwrap_or(Protocol::FLOOR).min(self.config.protocol)
     }
 
     /// Returns the newest protocol version that `peer` supports, if that is known.

@@ -23,6 +23,9 @@ impl Agent {
         let Some(origin) = self.cx.origin_of(&envelope) else {
             return self.drop_message(Some(envelope.address), Malformed::Misdirected);
         };
+        if envelope.knows < Protocol::FLOOR {
+            return self.refuse_old_agent(&envelope);
+        }
         if let Err(reason) = self.check(&envelope.body) {
             return self.drop_message(Some(envelope.address), reason);
         }

@@ -28,6 +28,7 @@
 //! | `removed_members.rs` | finds the saved members that the cluster has removed |
 //! | `machines.rs` | polls the state machines and performs their actions |
 //! | `founding.rs` | starts a new cluster's log, empty or from a snapshot |
+//! | `floor.rs` | refuses agents that are too old |
 //! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
 //! | `serving/` | serves calls; `calls/` has the table of open calls and the logic that does not need the agent |
 //! | `replication.rs` | connects raft to the disk and to other servers |
@@ -47,6 +48,7 @@ mod context;
 mod copies;
 mod diagnosis;
 mod file_tasks;
+mod floor;
 mod founding;
 mod handover;
 mod leadership;
@@ -101,6 +103,7 @@ use crate::id::{CallId, PeerId, Term, WriteSeq};
 use crate::io::{Incoming, Input, Outgoing};
 use crate::peers::packet::Header;
 use crate::peers::rpc::{Body, Envelope};
+use crate::protocol::Protocol;
 use crate::raft::{InitialState, Raft, Status};
 use crate::rare::Odds;
 use crate::recovery::{Recovered, bootstrap};
@@ -154,6 +157,8 @@ pub struct Agent {
     led_since: Instant,
     /// The last term in which this server has begun an epoch.
     epoch_term: Term,
+    /// The last term in which this leader has tried to pass the leadership to an older release.
+    yielded_term: Term,
     /// The time at which this follower last lost its connection to the leader.
     leader_disconnected: Option<Instant>,
     /// The time at which this server next announces its address.
@@ -208,6 +213,7 @@ impl Agent {
         }
         // The configuration must not pin the protocol to a lower version than the data on disk requires.
         config.protocol = config.protocol.max(recovered.protocol());
+        assert!(!config.server || config.protocol >= Protocol::FLOOR, "a server must be able to activate the floor");
         config.local.time_of_day_at = now;
         let mut rng = Rng::seeded_with_entropy(seed, config.gossip.encryption.entropy);
         let storage = Storage::new(&config, &recovered);
@@ -275,6 +281,7 @@ impl Agent {
             is_replacing: false,
             led_since: Instant::ZERO,
             epoch_term: Term(0),
+            yielded_term: Term(0),
             leader_disconnected: None,
             next_announcement: now,
             next_sweep: None,
@@ -433,6 +440,7 @@ impl Agent {
         self.perform_actions();
         self.poll_leadership();
         self.poll_handover();
+        self.yield_to_older_server();
         self.maybe_announce();
         if self.raft.is_leader() {
             // Followers report their new addresses to the leader, but the leader must detect its own address change.

@@ -17,6 +17,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use uuid::Uuid;
 
+use crate::protocol::{Protocol, REMEDY};
+
 pub use cluster::LOG_ID_TAG;
 pub(crate) use cluster::{Cluster, LABEL_TAGS, PARENT_LOG_TAG, prevailing_log};
 pub use log::LogId;
@@ -151,11 +153,16 @@ pub enum Event {
          cluster, or prepare this server with `lictor snapshot bootstrap`. To start empty, use another data directory"
     )]
     DeclinesBootstrap,
+    /// The named member is alive, but its newest protocol version is below the floor.
+    #[error("refusing agent {0:?}, which supports only protocol version {1}. {REMEDY}")]
+    TooOld(String, Protocol),
+    /// This leader is transferring its leadership to the named server, which still serves agents below the floor.
+    #[error("transferring leadership to server {0}, whose release still serves the agents that this server refuses")]
+    YieldsToOlderServer(String),
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     /// A client agent knows no live server of its cluster.
     #[error("this agent knows no live server of its cluster")]
@@ -178,6 +185,9 @@ pub enum NotReady {
     /// A client agent knows a live server, but no server has answered it since its start.
     #[error("no server has answered this agent yet: check that it can connect to the server port, 8300 by default")]
     NoAnswer,
+    /// Agents below the floor still work with the servers of an older release. The text names the agents.
+    #[error("stop the upgrade of the servers: this release refuses old agents ({0}). {REMEDY}")]
+    OldAgents(String),
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Communication between agents: the messages, their encoding, the gossip keys, and what an agent knows about its
 //! peers.
 
+pub(crate) mod floor;
 pub mod keyring;
 pub(crate) mod layout;
 pub(crate) mod link;

@@ -7,6 +7,7 @@ use crate::api::agent::Member;
 use crate::coordinate::Coordinate;
 use crate::id::PeerId;
 use crate::identity::Identity;
+use crate::peers::floor::OldAgents;
 use crate::protocol::Protocol;
 use crate::time::Duration;
 
@@ -31,6 +32,7 @@ pub(crate) struct PoolView {
     pub(crate) failed: BTreeSet<PeerId>,
     /// The newest protocol version that each member supports. Covers the live members of the LAN and WAN pools.
     pub(crate) protocols: Arc<BTreeMap<PeerId, Protocol>>,
+    pub(crate) old_agents: OldAgents,
     /// The number of live servers of this agent's cluster.
     pub(crate) live_servers: usize,
     /// The intended number of servers: this server's `bootstrap_expect`, or else that of the others. It is 0 if unknown.

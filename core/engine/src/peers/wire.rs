@@ -20,7 +20,7 @@ use crate::peers::layout::{self, Layout as _, Writer, Written};
 use crate::peers::link::Signal;
 use crate::peers::packet::{Header, Packet};
 use crate::peers::rpc::Envelope;
-use crate::protocol::Protocol;
+use crate::protocol::{Protocol, REMEDY};
 
 /// The size of a frame's header.
 pub const HEADER_BYTES: usize = 16;
@@ -88,6 +88,9 @@ pub enum Malformed {
     /// Another server with the sender's ID is running at this address. The sender may be a clone of that server.
     #[error("the sender has the same node ID as the server running at {0}, and may be a clone of that server")]
     Copied(std::net::SocketAddr),
+    /// The sender's newest protocol version is below the floor.
+    #[error("the sender supports only protocol version {0}. {REMEDY}")]
+    TooOld(Protocol),
 }
 
 /// Returns the tag of a datacenter. Agents use the tag to detect messages from other clusters.

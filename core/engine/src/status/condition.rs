@@ -111,6 +111,10 @@ kinds! {
     HiddenServices = 'j', "hidden-services", "Leftover services";
     /// A restored snapshot has sessions of a node whose agent now has another ID.
     RestoredSessions = 'k', "restored-sessions", "Restored sessions";
+    /// The agent's newest protocol is below the floor. Such an agent cannot know that, so its version tag implies this kind.
+    OldAgent = 'v', "old-agent", "Old agent";
+    /// A remote datacenter has a live server whose newest protocol is below the floor.
+    OldDatacenter = 'y', "old-datacenter", "Old datacenter";
 }
 
 /// A current problem of one agent. The most important conditions sort first.

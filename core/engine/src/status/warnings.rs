@@ -9,6 +9,8 @@ use super::summary::{first_names, list_names};
 use crate::api::storage::{ByteSize, DEFAULT_VALUE_BYTES, Quota, WARNING_PERCENT};
 use crate::backup::{self, Report};
 use crate::gossip::Tags;
+use crate::peers::floor::{is_too_old, refuses_old_agents};
+use crate::protocol::{Protocol, REMEDY};
 use crate::time::Duration;
 
 /// The maximum number of client agents that are named because they cannot update the catalog.
@@ -50,6 +52,7 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::GossipPort => "Gossip between the servers is blocked.",
         Kind::ServerPort => "A server port is blocked.",
         Kind::SmallServer => "A server has too little memory.",
+        Kind::OldAgent | Kind::OldDatacenter => "An agent is too old for this release.",
         Kind::OpenScripts => "Every local user can run commands as an agent.",
     })
 }
@@ -63,6 +66,8 @@ pub struct Observations {
     /// The warnings whose cause is known. Each replaces the gossiped condition, which has no space for a cause.
     explained: Vec<Warning>,
     backups: Option<Backups>,
+    /// Whether a live member refuses old agents. Otherwise the cluster is of an older release, or is Consul's.
+    has_floor: bool,
 }
 
 impl Observations {
@@ -76,6 +81,10 @@ impl Observations {
     pub fn add_member(&mut self, name: &str, is_alive: bool, tags: &Tags) {
         if is_alive {
             self.advertised.extend(Condition::of_tags(tags).map(|condition| (condition, name.to_owned())));
+            if is_too_old(tags) {
+                self.advertised.insert((Condition::new(Level::Failing, Kind::OldAgent), name.to_owned()));
+            }
+            self.has_floor |= refuses_old_agents(tags);
         }
         if let Some(report) = tags.get(backup::TAG).and_then(|tag| Report::parse(tag)) {
             self.backups.get_or_insert_default().add(name, is_alive, report, self.time_of_day);
@@ -153,7 +162,7 @@ impl Observations {
     pub fn warnings(&self) -> Vec<Warning> {
         // Agents share a warning if its text is the same for each of them.
         let mut groups: BTreeMap<(Level, String), (&Condition, Vec<String>)> = BTreeMap::new();
-        for (condition, node) in &self.advertised {
+        for (condition, node) in self.advertised.iter().filter(|(it, _)| it.kind != Kind::OldAgent || self.has_floor) {
             let explains = |it: &Warning| it.kind == condition.kind && (it.nodes.is_empty() || it.nodes.contains(node));
             if !self.explained.iter().any(explains) {
                 let key = (condition.level, condition.describe("", self.time_of_day));
@@ -295,6 +304,17 @@ impl Condition {
                 format!(
                     "{server} has less memory than the others, and the stored data uses more than {WARNING_PERCENT} % \
                      of what it can safely hold. The quota does not protect it. Give it more memory, or remove it."
+                )
+            }
+            Kind::OldAgent => format!(
+                "This release refuses {who}, whose protocol version is below {}. An upgraded leader marks such a node as \
+                 failed. {REMEDY}.",
+                Protocol::FLOOR
+            ),
+            Kind::OldDatacenter => {
+                let name = if self.detail.is_empty() { "another datacenter" } else { &self.detail };
+                format!(
+                    "A server of {name} is too old for {who}. `lictor members -wan -versions` names that server. {REMEDY}."
                 )
             }
             Kind::OpenScripts => format!(

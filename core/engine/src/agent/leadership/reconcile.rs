@@ -5,7 +5,8 @@
 //! the `consul` service. A failed agent's check is set to critical, once [`Verdicts`] has confirmed the failure. If
 //! an agent has left or was reaped, its node is deregistered. A saved member that stays unseen after a restart fails
 //! after a longer confirmation, and is no reason to remove a node or a server. After a restore into a running pool, a
-//! node whose agent the pool lacks fails after the same time.
+//! node whose agent the pool lacks fails after the same time. The node of an agent below the [floor](Protocol::FLOOR) fails
+//! although the agent is alive, because its check results no longer arrive.
 //!
 //! The task proposes only the differences, so an idle cluster writes nothing. A member is checked whenever it changes,
 //! and a full pass checks all members once a minute. A pass starts only after the proposals of the previous pass are
@@ -27,10 +28,11 @@ use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
 use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
+use crate::peers::floor::is_too_old;
 use crate::peers::link::Author;
 use crate::peers::pool_view::UNSEEN_GRACE;
-use crate::peers::server_info::{ROLE, ServerInfo};
-use crate::protocol::Protocol;
+use crate::peers::server_info::{ROLE, ServerInfo, protocol_of};
+use crate::protocol::{Protocol, REMEDY};
 use crate::raft::{Change, Server};
 use crate::services::registrations::SYNCING_TAG;
 use crate::state::store::{Command, Store};
@@ -46,6 +48,10 @@ pub(super) const MISSING_FOR: Duration = Duration::from_secs(120);
 /// How long a verdict waits if it may concern the node's previous agent. Gossip admits a live newcomer sooner, which
 /// cancels the verdict.
 const NEWCOMER_GRACE: Duration = Duration::from_secs(10);
+
+/// How long a new leader leaves the node of an agent below the floor as it is. The leader may have outdated tags, or be
+/// about to pass the leadership to a server that still serves that agent.
+const OLD_AGENT_GRACE: Duration = Duration::from_secs(10);
 
 /// The shortest time for which a new leader pings an unseen member itself.
 const MIN_UNSEEN_GRACE: Duration = Duration::from_secs(5);
@@ -344,6 +350,13 @@ impl Reconcile {
         let id = member.tags.get("id");
         let is_outdated = self.takeovers.is_outdated(member, cx.for_takeovers(now));
         let (command, needs_evidence) = match member.status() {
+            Status::Alive | Status::Leaving if is_too_old(&member.tags) => {
+                if now < self.elected + OLD_AGENT_GRACE {
+                    self.recheck_at(self.elected + OLD_AGENT_GRACE);
+                    return None;
+                }
+                return refused(member, store).filter(|_| !is_outdated && !has_namesake(name, gossip));
+            }
             Status::Alive | Status::Leaving if is_outdated => return revive_keeping_node(member, store),
             Status::Alive | Status::Leaving if awaits_rival(member, &mut self.verdicts, cx.for_takeovers(now)) => {
                 self.due.insert(name.to_owned());
@@ -627,8 +640,18 @@ fn failed(member: &Member, store: &Store) -> Option<Command> {
     }
 }
 
+/// Returns the command that fails the node of an agent below the floor, with the reason as the check's output.
+fn refused(member: &Member, store: &Store) -> Option<Command> {
+    let output = format!("Agent supports only protocol version {}. {REMEDY}", protocol_of(member));
+    let node = store.node(member.name.as_str()).map_or_else(|| node(member, None), |known| Node::clone(known));
+    set_check(&node, Check { output, ..check(&node.name, false) }, store)
+}
+
 fn fail_node(node: &Node, store: &Store) -> Option<Command> {
-    let check = check(&node.name, false);
+    set_check(node, check(&node.name, false), store)
+}
+
+fn set_check(node: &Node, check: Check, store: &Store) -> Option<Command> {
     if has_check(store, &check) {
         return None;
     }

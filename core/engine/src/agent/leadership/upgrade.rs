@@ -2,6 +2,9 @@
 //! that version. This includes all voters and non-voters in the latest raft configuration. A server that is down may
 //! return with an older build, so it blocks the upgrade until it returns or is removed.
 //!
+//! The exception is [`Protocol::FLOOR`], which the leader activates at once. A new cluster and a data directory of an old
+//! release begin below it, and a server that lacks it is refused in any case.
+//!
 //! Every message carries its sender's supported version. The task therefore always knows which build a server is
 //! currently running.
 
@@ -78,13 +81,15 @@ impl Upgrade {
                 None => has_unresponsive_member = true,
             }
         }
-        let is_newer = known_to_all > store.protocol();
-        self.wanted = (is_newer && !has_unresponsive_member).then_some(known_to_all);
-        if self.wanted.is_none() {
-            self.due = None;
-            self.is_settled = self.is_settled || !is_newer || now >= self.grace_until;
-        } else if self.due.is_none() {
-            self.due = Some(now);
+        let allowed = if has_unresponsive_member { Protocol::FLOOR } else { known_to_all };
+        let wanted = Some(allowed).filter(|allowed| *allowed > store.protocol());
+        if wanted != self.wanted {
+            self.wanted = wanted;
+            self.due = wanted.map(|_| now);
+        }
+        if wanted.is_none() {
+            let may_rise = known_to_all > store.protocol();
+            self.is_settled = self.is_settled || !may_rise || now >= self.grace_until;
         }
         self.next_check = Some(self.grace_until).filter(|until| !self.is_settled && *until > now);
     }
@@ -99,9 +104,6 @@ impl Upgrade {
         protocol_of: &dyn Fn(PeerId) -> Option<Protocol>,
     ) {
         let needed = self.needed(store);
-        if needed == Protocol::default() {
-            return;
-        }
         for id in raft.members.others(config.id) {
             match protocol_of(id) {
                 Some(knows) if knows < needed => drop(self.too_old.entry(id).or_insert((knows, false))),
@@ -126,7 +128,7 @@ impl Upgrade {
     /// Returns the version that a new server must support. This is the active version, or a newer one if that has been
     /// proposed.
     pub(super) fn needed(&self, store: &Store) -> Protocol {
-        self.proposed.max(store.protocol())
+        self.proposed.max(store.protocol()).max(Protocol::FLOOR)
     }
 
     /// Returns when the next proposal or check is due.
@@ -140,7 +142,7 @@ impl Upgrade {
         self.due.filter(|due| *due <= now)?;
         self.due = Some(now + RETRY);
         let to = self.wanted?;
-        self.proposed = to;
+        self.proposed = self.proposed.max(to);
         Some(Command::Upgrade { to })
     }
 }

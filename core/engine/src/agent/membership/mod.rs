@@ -240,7 +240,7 @@ impl Membership {
             has_left: false,
             is_changed: true,
             leaving_members: LeavingMembers::default(),
-            view: Arc::new(view::take(config, &gossip, wan.as_ref(), &mut parsed_tags)),
+            view: Arc::new(view::take(now, config, &gossip, wan.as_ref(), &mut parsed_tags)),
             parsed_tags,
             wan,
             own_datacenter: OwnDatacenter::default(),
@@ -726,8 +726,16 @@ impl Membership {
         let identity = self.take_identity(cx);
         self.is_view_outdated = false;
         self.next_refresh = cx.now + REFRESH_INTERVAL;
-        let view =
-            PoolView { identity, ..view::take(&cx.config, &self.gossip, self.wan.as_ref(), &mut self.parsed_tags) };
+        let view = PoolView {
+            identity,
+            ..view::take(cx.now, &cx.config, &self.gossip, self.wan.as_ref(), &mut self.parsed_tags)
+        };
+        for (name, protocol) in &view.old_agents.live {
+            // Only servers name each agent, so that a large pool does not log every pair.
+            if cx.config.server && !self.view.old_agents.live.contains_key(name) {
+                cx.warn(crate::identity::Event::TooOld(name.clone(), *protocol));
+            }
+        }
         if view != *self.view {
             self.view = Arc::new(view);
         }

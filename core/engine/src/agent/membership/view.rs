@@ -8,9 +8,12 @@ use super::wan::Wan;
 use crate::api::agent;
 use crate::config::Config;
 use crate::gossip::{self, Gossip};
+use crate::id::PeerId;
 use crate::identity::Identity;
+use crate::peers::floor::OldAgents;
 use crate::peers::pool_view::{PoolView, Section, UNSEEN_GRACE};
 use crate::peers::server_info::ServerInfo;
+use crate::protocol::Protocol;
 use crate::time::Instant;
 
 /// Lists the members of the LAN pool by name. An unseen member has no status until it has had time to start.
@@ -43,7 +46,13 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
 }
 
 /// Captures the current state of the LAN and WAN gossip pools. The cost is linear in the number of members.
-pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: &mut ParsedTags) -> PoolView {
+pub(super) fn take(
+    now: Instant,
+    config: &Config,
+    gossip: &Gossip,
+    wan: Option<&Wan>,
+    parsed: &mut ParsedTags,
+) -> PoolView {
     let us = gossip.member(gossip.name().as_str()).expect("the local agent is always a member of its gossip pool");
     let (mut names, mut failed, mut live_servers) = (BTreeMap::new(), BTreeSet::new(), 0);
     let mut server_tags = BTreeMap::new();
@@ -65,13 +74,15 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: 
     let statistics = Statistics::of(gossip);
     // A server without a WAN pool reports a pool with itself as the only member.
     let alone = Statistics { members: 1, encrypted: statistics.encrypted, ..Statistics::default() };
+    let protocols = parsed.protocols(gossip, wan.map(|wan| &wan.gossip));
     PoolView {
         member: member(us),
         coordinate: gossip.coordinate().clone(),
         names,
         server_tags,
         failed,
-        protocols: parsed.protocols(gossip, wan.map(|wan| &wan.gossip)),
+        old_agents: old_agents(now, config, gossip, wan, &protocols),
+        protocols,
         live_servers,
         expected_servers,
         lan: statistics.section(),
@@ -79,6 +90,28 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: 
         datacenters: wan.map_or_else(|| vec![config.datacenter.clone()], |wan| wan.known_datacenters(config)),
         identity: Identity::default(),
     }
+}
+
+/// Finds the agents below the floor. `protocols` has the version of each live member.
+fn old_agents(
+    now: Instant,
+    config: &Config,
+    gossip: &Gossip,
+    wan: Option<&Wan>,
+    protocols: &BTreeMap<PeerId, Protocol>,
+) -> OldAgents {
+    // A restarted server can catch up with the leader before gossip has told it of the other members.
+    let expected = gossip.unseen().filter(|it| !it.had_failed && it.member.age(now) < UNSEEN_GRACE);
+    // The members that were imported from Consul have no tags.
+    let unseen: Vec<_> = expected.map(|unseen| &unseen.member).filter(|member| !member.tags.is_empty()).collect();
+    if unseen.is_empty() && protocols.values().all(|protocol| *protocol >= Protocol::FLOOR) {
+        return OldAgents::default();
+    }
+
+    let is_remote = |member: &&gossip::Member| member.tags.get("dc") != Some(&config.datacenter);
+    let remote = wan.into_iter().flat_map(|wan| wan.gossip.members()).filter(is_remote);
+    let live: Vec<_> = gossip.members().chain(remote).filter(|member| member.status().is_live()).collect();
+    OldAgents::new(&config.datacenter, &live, &unseen)
 }
 
 /// Returns the intended number of servers, or 0 if no server has `bootstrap_expect`.

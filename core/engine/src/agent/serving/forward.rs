@@ -103,6 +103,7 @@ impl Agent {
 
         // Finding the needed version encodes the whole call.
         let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
+        let needed = needed.max(Protocol::FLOOR);
         let needed = if is_report { needed.max(Protocol::V13) } else { needed };
         // Only a server can filter the list of services, so it must get the filter if it can read one.
         let needs_instances = open.refinement.as_ref().is_some_and(|refinement| refinement.needs_instances());

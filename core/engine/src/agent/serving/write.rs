@@ -217,6 +217,13 @@ impl Agent {
 
     /// Appends a call's command to the log, unless the active protocol version or a limit prevents it.
     pub(super) fn append(&mut self, ticket: Ticket, command: &Command) {
+        if self.store.protocol() < Protocol::FLOOR {
+            // Only a leader that cannot write serves calls before it has activated the floor.
+            return match self.claim_space(0) {
+                Ok(()) => self.hold(ticket),
+                Err(error) => self.calls.reply(ticket, Err(error)),
+            };
+        }
         let (mut bytes, needed) = command.encode();
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));

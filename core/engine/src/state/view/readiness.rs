@@ -1,8 +1,10 @@
 //! An agent's place in its cluster: the cluster's identity, and whether the agent is ready.
 
 use super::{View, staleness_limit};
+use crate::config::DefaultPolicy;
 use crate::identity::{Identity, NotReady};
 use crate::peers::pool_view::Section;
+use crate::status::first_names;
 use crate::time::Instant;
 
 impl View {
@@ -22,7 +24,8 @@ impl View {
     ///
     /// # Errors
     /// Fails unless a server is a caught-up voter whose predecessor is gone, or a client agent knows a live server
-    /// and has had an answer from any server since its start.
+    /// and has had an answer from any server since its start. A server also fails while agents below the
+    /// [floor](crate::protocol::Protocol::FLOOR) depend on the servers of an older release.
     pub fn readiness(&self, now: Instant) -> Result<(), NotReady> {
         let us = self.config.id;
         if !self.config.server {
@@ -37,7 +40,9 @@ impl View {
             id != us
                 && (!self.pool_view.names.contains_key(&id) || self.members.address(id) == Some(self.config.address))
         };
-        if self.leader(now).is_none() || self.contact_age(now) > self.config.raft.election_timeout {
+        if self.pool_view.old_agents.hold_back_upgrade(self.store.protocol()) {
+            Err(NotReady::OldAgents(self.describe_old_agents()))
+        } else if self.leader(now).is_none() || self.contact_age(now) > self.config.raft.election_timeout {
             Err(NotReady::NoLeader)
         } else if !self.has_state
             || self.applied.term < self.status.term && !self.is_leader
@@ -57,6 +62,14 @@ impl View {
         } else {
             Ok(())
         }
+    }
+
+    /// Names the agents below the floor. The readiness probe needs no token, so under default deny it gets no names.
+    fn describe_old_agents(&self) -> String {
+        if self.config.acl.is_on() && self.config.acl.by_default == DefaultPolicy::Deny {
+            return "`lictor status` and the log name them".to_owned();
+        }
+        first_names(&self.pool_view.old_agents.names().cloned().collect::<Vec<_>>())
     }
 
     /// Returns the statistics about the cluster's identity, or `None` if there are none.
