@@ -128,8 +128,8 @@ fn envelope(body: Body) -> Envelope {
         address,
         cluster: wire::cluster_tag("dc1"),
         body,
-        knows: Protocol::default(),
-        reads: Protocol::default(),
+        knows: Protocol::NEWEST,
+        reads: Protocol::NEWEST,
     }
 }
 

@@ -14,7 +14,6 @@ use lictor_core::admission::{AddressLimit, Addresses};
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 use lictor_core::log_text::RATE_LIMITED;
-use lictor_core::protocol::Protocol;
 use lictor_core::rpc::Envelope;
 use lictor_core::wire::{Content, Malformed};
 use socket2::SockRef;
@@ -357,9 +356,7 @@ impl Connection {
     /// Returns whether this connection may serve as a return path, which carries the replies to a request. Servers do
     /// not need return paths, because they are already connected to each other.
     fn takes_replies(&self, port: &ServerPort, request: &Envelope) -> bool {
-        request.knows >= Protocol::V10
-            && request.address.ip().to_canonical() == self.from.ip()
-            && !port.is_server(request.from)
+        request.address.ip().to_canonical() == self.from.ip() && !port.is_server(request.from)
     }
 }
 
@@ -394,8 +391,8 @@ mod tests {
             address: here,
             cluster: 3,
             body,
-            knows: Protocol::default(),
-            reads: Protocol::default(),
+            knows: Protocol::NEWEST,
+            reads: Protocol::NEWEST,
         };
         wire::encode_frame(&envelope).to_vec()
     }

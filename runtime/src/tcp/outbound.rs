@@ -37,9 +37,6 @@ use crate::tls::{ALERT, PeerIdentity, PeerTls, Proof, Rejected, explain};
 /// overtake those bytes.
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// The maximum number of peers that have a second connection for long replies.
-const LONG_LANES: usize = 16;
-
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a TLS handshake, which needs several round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,8 +56,6 @@ pub(crate) struct Peers {
     /// The maximum number of lanes, each of which serves one destination. A limit is needed because replies go to
     /// whatever address an incoming message specifies.
     limit: usize,
-    /// The entries of `lanes` that are reserved for long replies. Each one is a second connection to a peer.
-    long_lanes: Vec<Destination>,
     /// The semaphore that limits the number of per-peer send queues, called lanes. Each lane holds one permit. The
     /// exception is a lane that has borrowed one of the server port's connection slots instead.
     slots: Arc<Semaphore>,
@@ -92,9 +87,6 @@ struct Destination {
     /// The identity that the peer must prove. Messages that need different proofs use separate connections, even to the
     /// same address.
     proof: Proof,
-    /// Whether the connection carries only large replies. These use a separate connection so that they do not delay
-    /// raft messages or the replies to writes.
-    is_for_long: bool,
 }
 
 struct Lane {
@@ -109,7 +101,6 @@ impl Peers {
             runtime,
             lanes: HashMap::new(),
             limit,
-            long_lanes: Vec::new(),
             slots: Arc::new(Semaphore::new(limit)),
             server_port: None,
             pruned: Instant::now(),
@@ -156,33 +147,24 @@ impl Peers {
 
     /// Queues a message to be sent at the next [`flush`](Self::flush), or drops it if the queue is full. Never blocks.
     pub(crate) fn send(&mut self, address: SocketAddr, packet: impl Into<Packet>) {
-        self.send_with_proof(address, Proof::Server, packet.into());
+        self.send_with_proof(address, Proof::Server, &packet.into());
     }
 
     /// Like [`send`](Self::send), but for a server in a remote datacenter.
     pub(crate) fn send_remote(&mut self, address: SocketAddr, datacenter: &str, packet: impl Into<Packet>) {
-        self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), packet.into());
+        self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), &packet.into());
     }
 
     /// Queues a message for `address`. If the message is only for servers, the peer's certificate must first prove the
     /// identity `of_servers`. This check applies only if `verify_server_hostname` is enabled.
-    fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, packet: Packet) {
+    fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, packet: &Packet) {
         let envelope = packet.envelope();
         let must_be_server =
             self.protection.tls.as_ref().is_some_and(PeerTls::verifies_servers) && is_for_servers(&envelope.body);
         let source = if matches!(of_servers, Proof::ServerOf(_)) { self.wan_source } else { self.lan_source };
-        let to = Destination {
-            address,
-            source,
-            proof: if must_be_server { of_servers } else { Proof::Agent },
-            is_for_long: false,
-        };
-        if envelope.body.is_long() {
-            let to = self.destination_for_long(to);
-            return self.send_long(to, packet);
-        }
+        let to = Destination { address, source, proof: if must_be_server { of_servers } else { Proof::Agent } };
         let (bulk, call) = (is_bulk(&envelope.body) || packet.has_low_priority(), envelope.body.unrepeatable_call());
-        let Some(mut frame) = encode(address, &packet) else { return };
+        let Some(mut frame) = encode(address, packet) else { return };
         if let Some(queue) = self.open_queue(&to, envelope) {
             match queue.push_with_call(frame, bulk, call) {
                 Ok(is_first) => return self.unflushed.extend(is_first.then_some(queue)),
@@ -196,47 +178,9 @@ impl Peers {
         }
     }
 
-    /// Chooses the connection for a long reply to an agent before protocol 11, which cannot receive chunks.
-    ///
-    /// Such replies normally use a second connection to the peer. If too few
-    /// connections are available, falls back to `shared`, which is the peer's regular connection.
-    fn destination_for_long(&mut self, shared: Destination) -> Destination {
-        let own = Destination { is_for_long: true, ..shared.clone() };
-        self.long_lanes.retain(|to| self.lanes.get(to).is_some_and(|lane| !lane.queue.is_closed()));
-        if !self.long_lanes.contains(&own) {
-            if self.long_lanes.len() >= LONG_LANES || self.slots.available_permits() <= self.limit / 2 {
-                return shared;
-            }
-            self.long_lanes.push(own.clone());
-        }
-        own
-    }
-
-    /// Encodes a large message on a blocking thread and then queues it. Only one large message per destination is
-    /// encoded at a time. Later messages may overtake the large message.
-    fn send_long(&mut self, to: Destination, packet: Packet) {
-        let envelope = packet.envelope();
-        let address = to.address;
-        let open = self.open_queue(&to, envelope).filter(|queue| queue.announce());
-        let new = || self.open_lane(to, envelope).filter(|queue| queue.announce());
-        let Some(queue) = open.or_else(new) else { return };
-        self.runtime.spawn(async move {
-            let turn = queue.long.lock().await;
-            let encoding = tokio::task::spawn_blocking(move || encode(address, &packet));
-            if let Ok(Some(frame)) = encoding.await {
-                // The announcement keeps a lane's queue open. The push fails only if the queue belongs to a return path
-                // that has ended.
-                let _ = queue.push(frame, false);
-                queue.arrived.notify_one();
-            }
-            queue.end_announcement();
-            drop(turn);
-        });
-    }
-
     /// Returns the queue of an existing connection that can carry a message. The queue may have been closed.
     fn open_queue(&self, to: &Destination, envelope: &Envelope) -> Option<Arc<Queue>> {
-        let port = self.server_port.as_ref().filter(|_| is_reply(&envelope.body) && !to.is_for_long);
+        let port = self.server_port.as_ref().filter(|_| is_reply(&envelope.body));
         let return_path = port.and_then(|port| port.return_paths.find(to.address, &envelope.body, &self.protection));
         return_path.or_else(|| self.lanes.get(to).map(|lane| lane.queue.clone()))
     }
@@ -591,8 +535,8 @@ mod tests {
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
             cluster: 3,
             body,
-            knows: Protocol::default(),
-            reads: Protocol::default(),
+            knows: Protocol::NEWEST,
+            reads: Protocol::NEWEST,
         }
     }
 
@@ -625,12 +569,8 @@ mod tests {
     async fn number_of_lanes_is_limited() {
         let mut peers = Peers::new(tokio::runtime::Handle::current(), LANES, Protection::unkeyed(None));
         let address = |n: usize| SocketAddr::from(([127, 0, 0, 1], u16::try_from(n).unwrap() + 1));
-        let destination = |n: usize| Destination {
-            address: address(n),
-            source: Source::default(),
-            proof: Proof::Agent,
-            is_for_long: false,
-        };
+        let destination =
+            |n: usize| Destination { address: address(n), source: Source::default(), proof: Proof::Agent };
         for n in 0..LANES + 10 {
             peers.send(address(n), hello());
             peers.flush();

@@ -23,8 +23,6 @@ pub(super) const IDLE: Duration = Duration::from_secs(120);
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: Mutex<Waiting>,
-    /// A lock that is held while a large message is encoded. Encoding one message at a time limits memory use.
-    pub(super) long: tokio::sync::Mutex<()>,
     pub(super) arrived: Notify,
 }
 
@@ -34,8 +32,6 @@ struct Waiting {
     bulk: Frames,
     /// The non-idempotent calls in `frames`. If the frames are dropped, these calls are reported as unsent.
     calls: Vec<SentCall>,
-    /// The number of large messages that are being encoded and will be queued afterwards.
-    announced: usize,
     /// Whether the lane's task has exited. A closed queue accepts no more frames.
     closed: bool,
 }
@@ -71,19 +67,6 @@ impl Queue {
         Ok(was_empty)
     }
 
-    /// Keeps the queue open for a frame that will be pushed later. Returns `false` if the queue is already closed.
-    pub(super) fn announce(&self) -> bool {
-        let mut waiting = self.lock();
-        waiting.announced += usize::from(!waiting.closed);
-        !waiting.closed
-    }
-
-    /// Undoes `announce`, so that the queue no longer stays open for the announced frame. Call this even if the frame
-    /// was never pushed.
-    pub(super) fn end_announcement(&self) {
-        self.lock().announced -= 1;
-    }
-
     /// Dequeues the next frames to send: all ordinary frames, followed by at most one bulk frame. This way neither kind
     /// of frame starves the other.
     pub(super) fn take(&self) -> Frames {
@@ -113,11 +96,10 @@ impl Queue {
         self.arrived.notify_one();
     }
 
-    /// Closes the queue if it is empty and no large message is being encoded for it. Returns whether the queue is now
-    /// closed.
+    /// Closes the queue if it is empty. Returns whether the queue is now closed.
     pub(super) fn close_if_empty(&self) -> bool {
         let mut waiting = self.lock();
-        waiting.closed = waiting.is_empty() && waiting.announced == 0;
+        waiting.closed = waiting.is_empty();
         waiting.closed
     }
 

@@ -1,7 +1,7 @@
 //! Return paths: inbound connections on which a server sends its replies.
 //!
 //! If a server opened its own connections for replies, it would need two descriptors and two handshakes for each client
-//! agent. Since protocol 10, an agent therefore reads replies on the connections that it has opened.
+//! agent. An agent therefore reads replies on the connections that it has opened.
 //!
 //! The engine sends a reply to the address given in the request, and a sender can give any address. To keep replies
 //! from reaching another agent, a connection *claims* the address when it carries a request. A reply uses a return path

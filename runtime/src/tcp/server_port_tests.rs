@@ -52,14 +52,15 @@ impl Agent {
     }
 
     /// Sends a message that gives `address` as the sender's address.
-    fn send_as(&mut self, address: SocketAddr, knows: Protocol, to: SocketAddr, body: Body) {
+    fn send_as(&mut self, address: SocketAddr, to: SocketAddr, body: Body) {
         let (from, receiver) = (PeerId::numbered(1), PeerId::numbered(2));
+        let knows = Protocol::NEWEST;
         self.peers.send(to, Envelope { from, to: receiver, address, cluster: 3, body, knows, reads: knows });
         self.peers.flush();
     }
 
     fn send(&mut self, to: SocketAddr, body: Body) {
-        self.send_as(self.address, Protocol::V10, to, body);
+        self.send_as(self.address, to, body);
     }
 }
 
@@ -84,8 +85,8 @@ async fn message(events: &Receiver<Event>) -> Body {
 }
 
 /// Sends a request from `client` and waits for it to arrive. Then sends a reply from `server`.
-async fn ask(client: &mut Agent, knows: Protocol, server: &mut Agent) {
-    client.send_as(client.address, knows, server.address, Body::LeaderQuery);
+async fn ask(client: &mut Agent, server: &mut Agent) {
+    client.send_as(client.address, server.address, Body::LeaderQuery);
     assert_eq!(message(&server.inbound).await, Body::LeaderQuery);
     server.send(client.address, Body::LeaderReply(None));
 }
@@ -106,20 +107,18 @@ async fn reply_uses_the_connection_of_the_request() {
         (certified("client.dc1.consul"), certified(SERVER)),
     ] {
         let (mut client, mut server) = (Agent::start([127, 0, 0, 1], client), Agent::start([127, 0, 0, 1], server));
-        ask(&mut client, Protocol::V10, &mut server).await;
+        ask(&mut client, &mut server).await;
         assert_eq!(message(&client.outbound).await, Body::LeaderReply(None));
     }
 }
 
 #[tokio::test]
 async fn server_connects_to_agents_whose_connection_is_no_return_path() {
-    let older = (Agent::plain(), Protocol::V9, Agent::plain());
     // Its connections come from 127.0.0.1.
-    let translated = (Agent::start([127, 0, 0, 2], Protection::unkeyed(None)), Protocol::V10, Agent::plain());
-    let unencrypted =
-        (Agent::start([127, 0, 0, 1], keyed(false)), Protocol::V10, Agent::start([127, 0, 0, 1], keyed(true)));
-    for (mut client, knows, mut server) in [older, translated, unencrypted] {
-        ask(&mut client, knows, &mut server).await;
+    let translated = (Agent::start([127, 0, 0, 2], Protection::unkeyed(None)), Agent::plain());
+    let unencrypted = (Agent::start([127, 0, 0, 1], keyed(false)), Agent::start([127, 0, 0, 1], keyed(true)));
+    for (mut client, mut server) in [translated, unencrypted] {
+        ask(&mut client, &mut server).await;
         assert_eq!(message(&client.inbound).await, Body::LeaderReply(None));
     }
 }
@@ -127,9 +126,9 @@ async fn server_connects_to_agents_whose_connection_is_no_return_path() {
 #[tokio::test]
 async fn agent_that_names_the_address_of_another_gets_no_replies() {
     let (mut client, mut other, mut server) = (Agent::plain(), Agent::plain(), Agent::plain());
-    other.send_as(client.address, Protocol::V10, server.address, Body::LeaderQuery);
+    other.send_as(client.address, server.address, Body::LeaderQuery);
     message(&server.inbound).await;
-    ask(&mut client, Protocol::V10, &mut server).await;
+    ask(&mut client, &mut server).await;
     assert_eq!(message(&client.inbound).await, Body::LeaderReply(None));
     assert!(other.outbound.try_recv().is_err());
 }
@@ -141,7 +140,7 @@ async fn reply_to_a_call_uses_only_a_connection_of_the_calling_run() {
         |origin| Body::ForwardReply { id: CallId(1), origin, outcome: ForwardOutcome::Reply(Ok(Response::Done(true))) };
     // The victim has no connection, so the other agent is the only one that claims its address.
     let call = Forward { id: CallId(1), origin: 7, term: Term(1), run: 0, call: Call::new(status::Request::Leader) };
-    other.send_as(victim.address, Protocol::V10, server.address, Body::Forward(call));
+    other.send_as(victim.address, server.address, Body::Forward(call));
     message(&server.inbound).await;
     server.send(victim.address, reply(8));
     assert_eq!(message(&victim.inbound).await, reply(8));
@@ -154,7 +153,7 @@ async fn servers_get_through_a_port_that_client_agents_have_filled() {
     let (mut server, mut other_server, mut late) = (Agent::plain(), Agent::plain(), Agent::plain());
     let mut clients: Vec<Agent> = (0..SLOTS - 2).map(|_| Agent::plain()).collect();
     for client in &mut clients {
-        ask(client, Protocol::V10, &mut server).await;
+        ask(client, &mut server).await;
         message(&client.outbound).await;
     }
     late.send(server.address, Body::LeaderQuery);

@@ -4,13 +4,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use bytes::Bytes;
-use lictor_core::api::{LONG, Read, ReadMeta, Response};
 use lictor_core::gossip::{Encryption, Key, Keyring};
-use lictor_core::id::{CallId, PeerId};
+use lictor_core::id::PeerId;
 use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
-use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
+use lictor_core::rpc::{Body, Envelope};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
@@ -40,8 +38,8 @@ fn envelope(body: Body) -> Envelope {
         address: SocketAddr::from(([127, 0, 0, 1], 1)),
         cluster: 3,
         body,
-        knows: Protocol::default(),
-        reads: Protocol::default(),
+        knows: Protocol::NEWEST,
+        reads: Protocol::NEWEST,
     }
 }
 
@@ -152,36 +150,6 @@ async fn connections_switch_to_the_new_primary_key() {
     // Removing a key closes the connections that were authenticated with it.
     receiver.keys.replace(second([3]));
     assert!(!reaches(&mut peers, address, &inbox, 20).await);
-    listening.stop().await;
-}
-
-/// Large replies are encoded on a blocking thread, one at a time.
-#[tokio::test]
-async fn large_replies_arrive_in_order() {
-    let protection = Protection::unkeyed(None);
-    let (listening, address, inbox) = listen(&protection);
-    let mut peers = Peers::new(Handle::current(), CONNECTIONS, protection);
-    let keys = Read { meta: ReadMeta::default(), value: vec![Bytes::from_static(b"key"); LONG] };
-    let answer = |n: u64| {
-        let outcome = ForwardOutcome::Reply(Ok(Response::KvKeys(keys.clone())));
-        Body::ForwardReply { id: CallId(n), origin: 7, outcome }
-    };
-    assert!(answer(1).is_long() && !Body::Announce.is_long());
-    for n in 1..=3 {
-        peers.send(address, envelope(answer(n)));
-        peers.flush();
-    }
-    let (start, mut arrived) = (Instant::now(), Vec::new());
-    while arrived.len() < 3 {
-        assert!(start.elapsed() < TIMEOUT, "only {} arrived", arrived.len());
-        sleep(Duration::from_millis(5)).await;
-        arrived.extend(inbox.try_iter().filter_map(|event| match event {
-            Event::Message(Input::Message(envelope), _) => Some(envelope.body),
-            _ => None,
-        }));
-    }
-    assert_eq!(arrived, [1, 2, 3].map(answer));
-    drop(peers);
     listening.stop().await;
 }
 

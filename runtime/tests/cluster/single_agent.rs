@@ -231,8 +231,8 @@ async fn invalid_and_foreign_frames_are_rejected_and_counted() {
         address,
         cluster: wire::cluster_tag("another-datacenter"),
         body: Body::CancelForward { id: CallId(1), origin: 1 },
-        knows: lictor_core::protocol::Protocol::default(),
-        reads: lictor_core::protocol::Protocol::default(),
+        knows: lictor_core::protocol::Protocol::NEWEST,
+        reads: lictor_core::protocol::Protocol::NEWEST,
     };
     let good = wire::encode_frame(&foreign).to_vec();
     let mut flipped = good.clone();

@@ -31,9 +31,9 @@ const STALENESS: Duration = Duration::from_secs(5);
 /// The checker of availability.
 #[derive(Debug, Default)]
 pub(crate) struct Failover {
-    /// The open writes under protocol 11, each with its start on the agent's clock.
+    /// The open writes, each with its start on the agent's clock.
     writes: BTreeMap<CallId, Instant>,
-    /// The time since which protocol 11 is active and all agents support it.
+    /// The time since which the floor is active.
     upgraded: Option<Instant>,
     /// The latest term that had a leader, and the time of its election.
     elected: (Term, Instant),
@@ -113,8 +113,7 @@ impl Checker for Failover {
             self.led.insert(call.host, world.now());
         }
 
-        let is_upgraded = world.record.model.latest().protocol >= Protocol::V11
-            && world.hosts.iter().all(|host| host.config.protocol >= Protocol::V11);
+        let is_upgraded = world.record.model.latest().protocol >= Protocol::FLOOR;
         self.upgraded = is_upgraded.then(|| self.upgraded.unwrap_or(world.now()));
         // These requests change the membership or gossip, so the log has no result for them.
         let is_unlogged = matches!(call.call.request, Request::Operator(_) | Request::Event(_) | Request::Keyring(_));

@@ -12,7 +12,6 @@ use lictor_core::api::{Call, Request, operator};
 use lictor_core::gossip::State;
 use lictor_core::id::Term;
 use lictor_core::io::{Incoming, Input, Notice, ServerEvent};
-use lictor_core::protocol::Protocol;
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
@@ -58,8 +57,7 @@ fn call_in(input: &Incoming) -> Option<&Call> {
 fn has_successors(world: &World, host: usize, leader: &Agent, since: Instant) -> bool {
     let is_fit = |other: usize, agent: &Agent| {
         let config = agent.view().config();
-        config.protocol >= Protocol::V13
-            && leader.raft().members().is_voter(config.id)
+        leader.raft().members().is_voter(config.id)
             && leader
                 .gossip()
                 .member(agent.gossip().name().as_str())

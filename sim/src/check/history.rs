@@ -5,7 +5,6 @@ use lictor_core::api::history::{self, Scope};
 use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::config::DownPolicy;
 use lictor_core::id::{CallId, Index};
-use lictor_core::protocol::Protocol;
 use lictor_core::store::Command;
 use lictor_core::store::history::Command::{Age, Enable};
 use lictor_core::time::{Duration, Instant};
@@ -162,29 +161,6 @@ fn check_pruned(world: &World) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a fault-free cluster with protocol 10 has discarded the versions that exceed the age limit.
-fn check_pruned_by_wall_clock(world: &World) -> CheckOutcome {
-    let model = &world.record.model;
-    let (Some(leader), Some(expiry)) = (world.leader(), model.latest().history.next_expiry()) else { return Ok(()) };
-    let now = world.now();
-    let time = world.agent(leader).and_then(|agent| agent.time_of_day(world.hosts[leader].clock.local(now)));
-    // A restore or a new age limit can make versions overdue, and a stepped clock can stamp a change with an old time.
-    let steps = model.steps(Index(0), model.applied()).iter().rev();
-    let mut recent = steps.take_while(|step| now < world.record.committed_at(step.state.applied) + TIME_TO_PRUNE);
-    let has_changed = recent
-        .any(|it| records_versions(it) || matches!(it.command, Some(Command::History(_) | Command::Restore { .. })));
-    // A step of the leader's clock can make a version overdue at once.
-    let since_step = now.since(world.hosts[leader].reading.stepped_at);
-    require!(
-        time.is_none_or(|time| time.saturating_sub(expiry).min(since_step) < TIME_TO_PRUNE)
-            || exempts("history/pruned", has_changed || !world.is_calm_since(now - TIME_TO_PRUNE)),
-        "history/pruned",
-        [Host(leader)],
-        "a version exceeded its age limit at the wall-clock time {expiry:?}, but is still retained at {time:?}"
-    );
-    Ok(())
-}
-
 impl Checker for KeyHistory {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let (Request::History(request), Answer::Reply(reply)) = (&call.call.request, answer) else { return Ok(()) };
@@ -203,10 +179,6 @@ impl Checker for KeyHistory {
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
         check_stamps(world)?;
         check_not_early(world)?;
-        if world.record.model.latest().protocol < Protocol::V11 {
-            check_pruned_by_wall_clock(world)
-        } else {
-            check_pruned(world)
-        }
+        check_pruned(world)
     }
 }

@@ -7,8 +7,8 @@ use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::id::{CallId, SessionId};
 use lictor_core::io::{Incoming, Notice};
 use lictor_core::time::{Duration, Instant};
+use lictor_model::agrees;
 
-use super::replies::is_expected;
 use super::session::DRIFT_PERCENT;
 use super::session_log::Promises;
 use super::{CheckOutcome, Checker};
@@ -83,7 +83,7 @@ impl Locks {
             (_, Ok(Response::Renewed(_))) => require!(
                 states
                     .filter_map(|state| state.sessions.get(&id).cloned().map(Response::Renewed))
-                    .any(|expected| is_expected(world, call, reply, &Ok(expected))),
+                    .any(|expected| agrees(reply, &Ok(expected))),
                 "lock/renewal-matches-log",
                 [],
                 "a renewal returned a session that the log did not contain during the call"

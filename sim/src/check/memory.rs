@@ -14,9 +14,6 @@ use crate::require;
 /// The first protocol in which soft memory limits can lower the default quota.
 const SOFT_LIMITS_SINCE: Protocol = Protocol::V13;
 
-/// The first protocol in which the leader always decides on a suspension of the default quota.
-const SUSPENSION_DECIDED_SINCE: Protocol = Protocol::V13;
-
 /// The checker of the default quota. The stored data must be smaller than that quota.
 #[derive(Debug)]
 pub(crate) struct MemoryLimits;
@@ -62,8 +59,7 @@ fn check_quota(model: &Timeline, voters: &[Limits], host: usize, quota: Option<Q
     let memory: Vec<u64> = voters.iter().map(|it| if counts_soft_limits { it.lowest() } else { it.hard }).collect();
     let expected = largest_of_quorum(&memory).map(default_quota);
 
-    let may_be_suspended = model.latest().protocol < SUSPENSION_DECIDED_SINCE;
-    let found = quota.filter(|quota| quota.is_enforced || may_be_suspended).map(|quota| quota.bytes);
+    let found = quota.filter(|quota| quota.is_enforced).map(|quota| quota.bytes);
     require!(
         found == expected,
         "quota/follows-memory",
@@ -185,7 +181,6 @@ mod tests {
 
     #[test]
     fn suspension_must_end_from_protocol_13() {
-        assert!(accepts(&log([put(), upgrade(Protocol::V12)]), HARD, false));
         assert!(!accepts(&log([put(), upgrade(Protocol::V13)]), HARD, false));
     }
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lictor_core::id::CallId;
-use lictor_core::protocol::Protocol;
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::Instant;
 
@@ -44,7 +43,7 @@ impl Checker for SlowLinks {
             *self = Self { began, ..Self::default() };
         }
         let (agent, id) = match &envelope.body {
-            _ if began.is_none() || envelope.knows.min(envelope.reads) < Protocol::V11 => return Ok(()),
+            _ if began.is_none() => return Ok(()),
             Body::Forward(forward) => (envelope.from, forward.id),
             Body::ForwardReply { id, .. } => (envelope.to, *id),
             _ => return Ok(()),

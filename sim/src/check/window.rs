@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use lictor_core::api::{Consistency, Request, Response};
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_core::time::Instant;
 use lictor_model::State;
 
@@ -32,8 +31,6 @@ pub(crate) struct Progress {
     /// The highest index that a client has observed.
     observed: Index,
     may_miss_primary: bool,
-    has_agent_before_v9: bool,
-    has_agent_before_v10: bool,
 }
 
 impl Checker for Progress {
@@ -52,8 +49,6 @@ impl Checker for Progress {
             slowest: published.min().unwrap_or(self.slowest),
             observed: world.record.reads.highest(),
             may_miss_primary: world.may_miss_primary_since(world.now()),
-            has_agent_before_v9: world.hosts.iter().any(|host| host.config.protocol < Protocol::V9),
-            has_agent_before_v10: world.hosts.iter().any(|host| host.config.protocol < Protocol::V10),
         };
         if progress != *self {
             let mut histories = world.record.shared.lock::<Histories>();
@@ -111,25 +106,6 @@ impl<'a> Window<'a> {
     /// resolving the read's token.
     pub(crate) fn may_hide(&self) -> bool {
         self.world.may_miss_primary_since(self.since) || self.has_been(|it| it.may_miss_primary)
-    }
-
-    /// Returns whether the reply may have passed through an agent whose protocol lacks some fields of services, checks
-    /// and prepared queries.
-    pub(crate) fn may_lack_fields(&self) -> bool {
-        self.including_gossip_delay().has_been(|it| it.has_agent_before_v9)
-    }
-
-    /// Returns whether the reply may have passed through an agent whose protocol lacks filters, and the gRPC fields of a
-    /// check's definition.
-    pub(crate) fn may_pass_agent_before_v10(&self) -> bool {
-        self.including_gossip_delay().has_been(|it| it.has_agent_before_v10)
-    }
-
-    /// Returns a window that starts earlier. Agents learn of another agent's upgrade by gossip, so they may use the old
-    /// protocol a little longer.
-    fn including_gossip_delay(&self) -> Self {
-        let since = Instant::ZERO + self.since.since(Instant::ZERO).saturating_sub(self.world.time_to_see_all());
-        Self { since, ..*self }
     }
 
     /// Returns whether a condition has held during the window, in the read's datacenter or the local one.

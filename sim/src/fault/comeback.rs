@@ -2,7 +2,6 @@
 #![expect(unreachable_pub, reason = "`fault!` defines public types")]
 
 use lictor_core::gossip::Status;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
@@ -47,11 +46,9 @@ impl Comeback {
 
     fn replace(self, world: &mut World) -> CheckOutcome {
         let clients = (world.plan.servers()..world.host_count()).rev().take(self.count);
-        // The writes of earlier releases are not protected.
-        let is_protected = world.hosts.iter().all(|host| host.config.protocol >= Protocol::V14);
-        let hosts: Vec<usize> = clients.filter(|host| is_protected && world.agent(*host).is_some()).collect();
+        let hosts: Vec<usize> = clients.filter(|host| world.agent(*host).is_some()).collect();
         if hosts.is_empty() {
-            world.skip_fault(Self::KIND.key, "it needs a running client agent, and protocol 14 on all hosts");
+            world.skip_fault(Self::KIND.key, "it needs a running client agent");
             return Ok(());
         }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use lictor_core::io::Incoming;
-use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 
 use super::workload::HostChange;
@@ -30,10 +29,10 @@ impl World {
         self.fleet.outages.get(&host).is_some_and(|until| self.now < *until)
     }
 
-    /// Gives a running agent its `advertise_reconnect_timeout`. Earlier releases ignore the setting.
+    /// Gives a running agent its `advertise_reconnect_timeout`.
     pub(crate) fn send_reconnect_timeout(&mut self, host: usize) {
         let target = &self.hosts[host];
-        let Some(timeout) = target.reconnect_timeout.filter(|_| target.config.protocol >= Protocol::V13) else {
+        let Some(timeout) = target.reconnect_timeout else {
             return;
         };
         if !target.config.server {

@@ -301,7 +301,7 @@ impl Host {
             datacenter: plan.datacenter.as_ref().map_or(0, |datacenter| datacenter.number),
             group: 0,
             server: number,
-            has_known: Protocol::default(),
+            has_known: Protocol::BASE,
             writes: Vec::new(),
             recovered: None,
             log_marks: LogMarks::default(),
@@ -495,7 +495,7 @@ impl Host {
         self.is_setting_log_aside = false;
         self.refuses = false;
         self.has_harmless_damage = false;
-        (self.server, self.has_known) = (server, Protocol::default());
+        (self.server, self.has_known) = (server, Protocol::BASE);
         self.config.id = peer_in(self.datacenter, server);
         self.config.name = format!("n{}", server + 1);
         self.config.bootstrap = None;
@@ -507,7 +507,7 @@ impl Host {
         self.is_setting_log_aside = true;
         self.recovered = None;
         self.writes.clear();
-        (self.server, self.has_known) = (server, Protocol::default());
+        (self.server, self.has_known) = (server, Protocol::BASE);
         self.config.id = peer_in(self.datacenter, server);
         self.config.bootstrap = None;
     }

@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Returns whether the cluster has recovered from all earlier mistakes, and can survive the loss of a server.
-    /// The defenses need a cluster identity, which exists only after all agents have been upgraded to protocol 11.
+    /// The defenses need a cluster identity.
     pub(crate) fn can_survive_mistake(&self) -> bool {
         let has_identity = |host: usize| self.agent(host).is_some_and(|agent| agent.view().identity().log_id.is_some());
         let is_settled = |host: usize| {

@@ -1,13 +1,12 @@
 //! Configures the agents as an autoscaling group does: only some servers have `bootstrap_expect`, and the agents advertise
 //! a reconnect timeout. [`check::scaling`](crate::check::scaling) has the rules.
 
-use lictor_core::protocol::Protocol;
 use lictor_core::recovery::bootstrap;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Workload, json, keyring, read, upgrade, wan_keys};
+use super::{Kind, Workload, json, keyring, read, wan_keys};
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::kernel::{CheckOutcome, World};
 use crate::plan::Plan;
@@ -16,9 +15,6 @@ const KEY: &str = "scaling";
 
 /// The time after which the operator acts on a bootstrap that asks for `bootstrap_expect` on all servers.
 const CORRECTED_MS: u64 = 2_000;
-
-/// The protocol of the first release that bootstraps with passive servers, which have no `bootstrap_expect`.
-const PASSIVE_SINCE: Protocol = Protocol::V13;
 
 pub(super) const KIND: Kind = Kind {
     key: KEY,
@@ -83,11 +79,6 @@ pub(crate) fn add(plan: &mut Plan, needs_timeout: bool) {
     }
 }
 
-/// Returns whether a server runs a release that cannot bootstrap with passive servers.
-fn has_server_without_passive_support(world: &World) -> bool {
-    world.hosts[..world.plan.servers()].iter().any(|host| host.config.protocol < PASSIVE_SINCE)
-}
-
 /// Returns whether only `passive` servers have a snapshot to start from. The proposer needs a value and the snapshot.
 fn snapshot_lacks_proposer(world: &mut World, passive: &[usize]) -> bool {
     let servers = 0..world.plan.servers();
@@ -96,26 +87,10 @@ fn snapshot_lacks_proposer(world: &mut World, passive: &[usize]) -> bool {
     !holders.is_empty() && holders.iter().all(|host| passive.contains(host))
 }
 
-/// Gives the new build to the servers that need it for a bootstrap: the passive servers and one proposer.
-///
-/// The lowest ID with a value would normally propose. That server keeps the previous release, so that another server
-/// must propose in its place. If no other server has a value, all servers keep the previous release.
-fn upgrade_before_bootstrap(world: &mut World, founders: &Founders) {
-    let [_, .., proposer] = founders.expecting[..] else { return };
-    for host in founders.passive.iter().copied().chain([proposer]) {
-        // The `upgrade` workload knows only two builds, so this is its new build and not `PASSIVE_SINCE`.
-        world.hosts[host].config.protocol = Protocol::NEWEST;
-    }
-}
-
 /// Gives the `passive` servers a value and restarts them, if the cluster has not formed and may be unable to.
-///
-/// `began_with_old_release` tells whether the servers were set up with a release from before [`PASSIVE_SINCE`].
-fn correct_bootstrap(world: &mut World, passive: &[usize], began_with_old_release: bool) -> CheckOutcome {
+fn correct_bootstrap(world: &mut World, passive: &[usize]) -> CheckOutcome {
     let has_formed = world.record.raft.members().is_some();
-    // The servers' current builds do not decide this, because a rollback can bring the old release back.
-    let may_be_stuck = began_with_old_release || snapshot_lacks_proposer(world, passive);
-    if has_formed || !may_be_stuck {
+    if has_formed || !snapshot_lacks_proposer(world, passive) {
         return Ok(());
     }
 
@@ -148,16 +123,9 @@ impl Workload for Scaling {
             world.hosts[*host].config.gossip.bootstrap_expect = 0;
         }
 
-        let began_with_old_release = has_server_without_passive_support(world);
-        // Without an upgrade, the plan pins the old release for the whole run.
-        let has_new_build = world.plan.has(upgrade::KIND.key);
-        if began_with_old_release && has_new_build {
-            upgrade_before_bootstrap(world, &founders);
-        }
-
         let after = Duration::from_millis(CORRECTED_MS.min(world.plan.fault_ms));
         world.schedule(after, "the operator checks the bootstrap", move |world| {
-            correct_bootstrap(world, &founders.passive, began_with_old_release)
+            correct_bootstrap(world, &founders.passive)
         });
         Ok(())
     }

@@ -131,26 +131,6 @@ fn cursor_survives_elections_and_snapshots() {
 }
 
 #[test]
-fn streams_are_refused_until_the_last_server_is_upgraded() {
-    let mut cluster = servers_with(6, 3, |config| config.protocol = Protocol::V9);
-    cluster.start(client(4));
-    cluster.join(4, 1);
-    for upgraded in 1..=3 {
-        cluster.run(SECOND * 10);
-        for host in (1..upgraded).chain([4]) {
-            for consistency in [Consistency::Default, Consistency::Stale] {
-                let reply = cluster.ask(host, stream(consistency, None));
-                assert!(matches!(reply, Err(Error::NotYet { .. })), "host {host}: {reply:?}");
-            }
-        }
-        cluster.start(expecting_server(upgraded, 3));
-    }
-    cluster.wait_for("streams are served", SECOND * 30, |cluster| {
-        cluster.ask(4, stream(Consistency::Default, None)).is_ok()
-    });
-}
-
-#[test]
 fn expiry_of_its_token_ends_a_blocked_stream() {
     const SECRET: &str = "5d1f3a52-7c0e-4b7a-9a43-0e6f2b8c9d11";
     let acl = Acl { datacenter: Some("dc1".to_owned()), master_token: Some("root".to_owned()), ..Acl::default() };

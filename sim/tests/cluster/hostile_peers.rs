@@ -122,8 +122,8 @@ fn say(victim: &mut Victim, from: PeerId, body: Body) {
         address: address(1),
         cluster,
         body,
-        knows: Protocol::default(),
-        reads: Protocol::default(),
+        knows: Protocol::NEWEST,
+        reads: Protocol::NEWEST,
     };
     victim.feed(Instant::ZERO, Input::Message(envelope));
 }

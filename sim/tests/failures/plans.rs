@@ -148,11 +148,3 @@ fn nodes_of_lock_clients_are_not_reported_as_stale() {
     let explanation = explain(&sized(r#"{ "scenario": "cluster", "lockers": {} }"#, short));
     assert!(explanation.report().failure.is_none(), "{}", explanation.story());
 }
-
-#[test]
-fn logins_need_not_work_while_the_primary_datacenter_is_old() {
-    let plan = r#"{ "datacenters": 2, "servers": 1, "client_agents": 0, "clients": 0, "duration": "1s", "login": {} }"#;
-    let mut plan: Plan = sized(plan, json!({ "recovery": "1s" })).parse().unwrap();
-    plan.workloads.insert("old_protocol".to_owned(), json!({ "version": 9 }));
-    assert_eq!(Simulation::new(plan).run().failure, None);
-}

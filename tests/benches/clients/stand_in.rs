@@ -1,7 +1,7 @@
 //! A lightweight stand-in for a client agent. In each round, it forwards one blocking query and one write to the
 //! leader. From round [`SUBSCRIBES_IN`] on, the query is the subscription for a copy of a service.
 //!
-//! The stand-in resends its calls like an agent of protocol 10. It does not gossip, so it
+//! The stand-in resends its calls instead of probing the server. It does not gossip, so it
 //! never learns that a server has failed.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -301,7 +301,7 @@ impl StandIn {
     fn send(&self, to: PeerId, body: Body) {
         let at = self.network.servers.iter().position(|server| server.id == to).expect("a known server");
         let (from, cluster) = (PeerId::numbered(u64::from(self.number) + 1), wire::cluster_tag("dc1"));
-        let (knows, reads) = (Protocol::V10, Protocol::V11);
+        let (knows, reads) = (Protocol::NEWEST, Protocol::NEWEST);
         let envelope = Envelope { from, to, address: self.address, cluster, body, knows, reads };
         let _ = self.links[at].send(wire::encode_frame(&envelope).into());
     }

@@ -34,7 +34,7 @@ pub(super) enum Action {
     /// Delivers a user event. The event's Lamport time has already been written to disk.
     Deliver(TimedEvent),
     /// Bootstraps raft with these members, all of which have promised to take part.
-    Bootstrap(Configuration, Option<LogId>),
+    Bootstrap(Configuration, LogId),
     /// Transfers leadership to the most up-to-date voter, unless a transfer is already in progress.
     TransferLeadership,
     /// Transfers leadership to this voter, unless a transfer is already in progress.

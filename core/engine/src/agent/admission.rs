@@ -19,7 +19,7 @@ use crate::raft::{Message, MessageKind};
 impl Agent {
     /// Restores the log's identity at startup. `was_empty` is whether raft had stored nothing.
     pub(super) fn restore_log_identity(&mut self, files: &BTreeMap<FileName, Bytes>, was_empty: bool) {
-        if !self.cx.config.server || !self.cx.checks_identity() {
+        if !self.cx.config.server {
             return;
         }
         self.own_log.restore(self.cx.read_state(files, LOG_ID_FILE).unwrap_or_default(), was_empty);
@@ -28,7 +28,7 @@ impl Agent {
             self.own_log.recover(self.raft.membership().latest_index(), survivors, self.raft.log().last());
         } else if was_empty && self.raft.members().voters().eq([self.cx.config.id]) {
             let id = LogId(self.rng.u64());
-            self.found(Some(id), LogOrigin::Founded);
+            self.found(id, LogOrigin::Founded);
         }
         if self.own_log.is_on_probation() {
             self.raft.begin_probation();
@@ -36,22 +36,20 @@ impl Agent {
         self.show_log();
     }
 
-    /// Gives a new cluster its IDs. `id` is `None` if some founders are too old for a log ID.
-    pub(super) fn found(&mut self, id: Option<LogId>, origin: LogOrigin) {
-        self.own_log.begin(id.map(|id| LogIdentity { id, origin }));
-        if id.is_some() {
-            self.membership.found_datacenter(&self.cx, self.rng.uuid());
-        }
+    /// Gives a new cluster its IDs.
+    pub(super) fn found(&mut self, id: LogId, origin: LogOrigin) {
+        self.own_log.begin(Some(LogIdentity { id, origin }));
+        self.membership.found_datacenter(&self.cx, self.rng.uuid());
         self.show_log();
     }
 
     /// Returns whether a message from an agent of this datacenter's name may be handled. If not, tells the sender and the
     /// operator. This check precedes raft's comparison of terms, which is meaningless between different logs.
     pub(super) fn admits(&mut self, envelope: &Envelope, header: Option<&Header>) -> bool {
-        if !self.cx.config.server || !self.cx.checks_identity() {
+        if !self.cx.config.server {
             return true;
         }
-        let Envelope { from, address, knows, ref body, .. } = *envelope;
+        let Envelope { from, address, ref body, .. } = *envelope;
         let own = self.cx.header.cluster;
         let other = header.map_or_default(|header| header.cluster);
         let log = header.and_then(|header| header.log.as_ref());
@@ -67,10 +65,7 @@ impl Agent {
                     }
                     return true;
                 }
-                if knows < Protocol::V11 && is_member {
-                    // The leader reports a member that has restarted with an older build.
-                    self.peers.note(self.cx.now, from, (address, self.raft.address(from)), Some(knows));
-                } else if knows >= Protocol::V11 && *body != Body::Announce {
+                if *body != Body::Announce {
                     // The header of this message lets the sender adopt the ID, or report the conflict.
                     self.cx.send_to(from, address, Body::Announce);
                 }
@@ -183,7 +178,7 @@ impl Agent {
             self.own_log.save(&mut self.cx);
         }
         if self.own_log.final_identity().is_none()
-            && self.store.protocol() >= Protocol::V11
+            && self.store.protocol() >= Protocol::FLOOR
             && self.raft.confirmed_round().is_some()
             && self.raft.membership().latest_index() <= self.raft.log().commit()
         {

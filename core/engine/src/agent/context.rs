@@ -146,11 +146,6 @@ impl Context {
         self.leader_protocol = Some(StatedProtocol { server, version, at: self.now });
     }
 
-    /// Returns whether this agent's protocol includes the identity of clusters.
-    pub(super) fn checks_identity(&self) -> bool {
-        self.config.protocol >= Protocol::V11
-    }
-
     /// Queues an action for the agent.
     pub(super) fn act(&mut self, action: Action) {
         self.actions.push_back(action);
@@ -205,7 +200,7 @@ impl Context {
         self.outputs.len()
     }
 
-    /// Changes the headers of the messages that were queued since `position`. Their receiver must support protocol 11.
+    /// Changes the headers of the messages that were queued since `position`.
     pub(super) fn amend(&mut self, position: usize, change: impl Fn(&mut Header)) {
         for outgoing in self.outputs.range_mut(position..) {
             let packet = |envelope: &mut Envelope| {
@@ -251,8 +246,8 @@ impl Context {
         self.transmit(to, address, reads, body, None);
     }
 
-    /// Sends a message, as a packet if the receiver checks the sender's identity. A log has an ID only if all of its servers
-    /// support packets. Replies need no check, because they name the request.
+    /// Sends a message, with a header if the receiver checks the sender's identity.
+    /// Replies need no check, because they name the request.
     pub(super) fn transmit(
         &mut self,
         to: PeerId,
@@ -262,7 +257,7 @@ impl Context {
         annotation: Option<Annotation>,
     ) {
         let is_checked = match body {
-            Body::Forward(_) | Body::LeaderQuery => self.header.cluster.log.is_some() && reads >= Protocol::V11,
+            Body::Forward(_) | Body::LeaderQuery => self.header.cluster.log.is_some(),
             _ => self.header.log.is_some() && body.concerns_log(),
         };
         let Config { id: from, address: own, protocol: knows, .. } = *self.config;
@@ -411,16 +406,16 @@ mod tests {
         let mut cx = Context::new(Arc::new(config), Instant::ZERO);
         let leader = PeerId::numbered(2);
         let tagged = |version| Arc::new(BTreeMap::from([(leader, version)]));
-        cx.note_leader_protocol(leader, Protocol::V9);
+        cx.note_leader_protocol(leader, Protocol::V15);
         assert_eq!(cx.protocol_of(PeerId::numbered(3)), None);
-        cx.protocols = tagged(Protocol::V10);
-        assert_eq!(cx.protocol_of(leader), Some(Protocol::V10));
-        cx.protocols = tagged(Protocol::V7);
-        assert_eq!(cx.protocol_of(leader), Some(Protocol::V9));
+        cx.protocols = tagged(Protocol(16));
+        assert_eq!(cx.protocol_of(leader), Some(Protocol(16)));
+        cx.protocols = tagged(Protocol::V14);
+        assert_eq!(cx.protocol_of(leader), Some(Protocol::V15));
 
         cx.now = Instant::ZERO + cx.config.raft.election_timeout;
-        assert_eq!(cx.protocol_of(leader), Some(Protocol::V7));
+        assert_eq!(cx.protocol_of(leader), Some(Protocol::V14));
         cx.protocols = Arc::default();
-        assert_eq!(cx.protocol_of(leader), Some(Protocol::V9));
+        assert_eq!(cx.protocol_of(leader), Some(Protocol::V15));
     }
 }

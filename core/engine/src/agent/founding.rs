@@ -35,16 +35,15 @@ impl Agent {
         }
         if let Some(configuration) = self.cx.config.bootstrap.clone() {
             let log = LogId(self.rng.u64());
-            self.begin_founding(configuration, Some(log));
+            self.begin_founding(configuration, log);
         } else if self.cx.config.gossip.bootstrap_expect == 0 {
             self.cx.warn(Event::CannotBootstrap);
         }
     }
 
-    /// Founds a cluster of these members. `log` is `None` if some of them are too old for a log ID.
-    pub(super) fn begin_founding(&mut self, configuration: Configuration, log: Option<LogId>) {
+    /// Founds a cluster of these members.
+    pub(super) fn begin_founding(&mut self, configuration: Configuration, log: LogId) {
         if let Some(initial) = self.initial_snapshot.as_mut().filter(|_| self.raft.is_blank()) {
-            let log = log.expect("a proposer with a snapshot waits until all servers support log IDs");
             initial.founding = Some((bootstrap::first_snapshot(configuration), log));
             self.poll_founding();
         } else if self.raft.bootstrap(self.cx.now, configuration) {
@@ -62,7 +61,7 @@ impl Agent {
             self.store = initial.store.clone();
             self.handle_change(&StoreChange::Everything);
             self.activity_log.reload(&self.store);
-            self.finish_founding(Some(log), origin);
+            self.finish_founding(log, origin);
         } else if let Some((meta, _)) = &initial.founding {
             self.storage.snapshots.write_first(&self.cx, meta, &initial.store);
         } else if self.raft.persisted_seq() > WriteSeq(0) {
@@ -74,7 +73,7 @@ impl Agent {
         }
     }
 
-    fn finish_founding(&mut self, log: Option<LogId>, origin: LogOrigin) {
+    fn finish_founding(&mut self, log: LogId, origin: LogOrigin) {
         self.found(log, origin);
         self.cx.notify(Notice::Servers(ServerEvent::Bootstrapped { members: self.raft.members().servers.len() }));
         self.raft.handle_timeout(self.cx.now);

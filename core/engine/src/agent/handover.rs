@@ -9,7 +9,6 @@ use crate::id::PeerId;
 use crate::identity::Event;
 use crate::peers::link::Signal;
 use crate::peers::rpc::Body;
-use crate::protocol::Protocol;
 
 impl Agent {
     /// Checks that this leader can confirm gossip's verdicts, and otherwise hands over to a voter that can.
@@ -22,15 +21,9 @@ impl Agent {
         let config = Arc::clone(&self.cx.config);
         let pool = Arc::clone(self.membership.view());
         let cx = RoundContext { now, config: &config, raft: &RaftView::new(&self.raft), pool: &pool };
-        let can_report = |id| self.peers.knows(now, config.raft.election_timeout, id) >= Some(Protocol::V13);
-        let decision =
-            self.diagnosis.gossip_port.lead_round(cx, &mut self.membership.gossip, &mut self.rng, can_report);
+        let decision = self.diagnosis.gossip_port.lead_round(cx, &mut self.membership.gossip, &mut self.rng);
         self.membership.send_packets(&mut self.cx);
 
-        // Newer leaders rely on an older server to keep the leadership.
-        if config.protocol < Protocol::V13 {
-            return;
-        }
         for id in decision.queried {
             self.send_signal(id, &Signal::ReachQuery);
         }

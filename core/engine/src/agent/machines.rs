@@ -109,11 +109,7 @@ impl Agent {
     pub(super) fn poll_services(&mut self) {
         let (now, is_leaving) = (self.cx.now, self.membership.is_leaving());
         self.services.registrations.note_cluster(self.membership.gossip.live());
-        if self.services.registrations.needs_pages() {
-            let servers = self.membership.router.ids().into_iter().chain(self.raft.members().voters());
-            let oldest = servers.filter_map(|id| self.cx.protocol_of(id)).fold(self.cx.config.protocol, Ord::min);
-            self.services.registrations.note_page_support(oldest >= crate::protocol::Protocol::V13);
-        }
+        self.services.registrations.note_size();
         // Pause anti-entropy while leaving, because it would re-register the node after the leader has removed it from
         // the catalog. Also pause anti-entropy if this agent may be a clone of another agent, because it would
         // overwrite the original agent's node.

@@ -63,7 +63,7 @@ impl Agent {
                     MessageKind::Heartbeat { .. } => self.storage.is_full(),
                     _ => false,
                 };
-                if lacks_space && knows.min(self.cx.config.protocol) >= Protocol::V10 {
+                if lacks_space {
                     self.cx.reply_to(from, address, knows, Body::NoSpace);
                 }
                 if let MessageKind::PreVote { .. } | MessageKind::Vote { .. } = message.kind {
@@ -111,7 +111,7 @@ impl Agent {
                 Some(Signal::ServiceQuery { node, version }) => {
                     self.send_service_count(Sender { id: from, address }, knows, node, *version);
                 }
-                _ => self.send_status(from, address, knows, None),
+                _ => self.send_status(from, address, None),
             },
             Body::LeaderReply(leader) => self.handle_status(from, knows, leader, signal),
             Body::Bootstrap(message) => {
@@ -178,7 +178,7 @@ impl Agent {
         &mut self,
         (from, address): (PeerId, SocketAddr),
         caller: Caller,
-        mut forward: Forward,
+        forward: Forward,
         notes: Notes,
         signal: Option<&Signal>,
     ) {
@@ -186,15 +186,11 @@ impl Agent {
         if self.calls.by_caller(&caller).is_some() {
             return;
         }
-        if forward.call.request.changes_keyring() {
-            if let Some(reply) = self.calls.seen.key_reply(caller) {
-                lictor_base::reached!("a resent keyring change gets the stored reply");
-                return self.calls.reply_to(caller, reply);
-            }
-            // Agents of release 0.2.0 and earlier send a keyring change without first requesting the server's run ID.
-            if forward.run == 0 {
-                forward.run = self.calls.run_id;
-            }
+        if forward.call.request.changes_keyring()
+            && let Some(reply) = self.calls.seen.key_reply(caller)
+        {
+            lictor_base::reached!("a resent keyring change gets the stored reply");
+            return self.calls.reply_to(caller, reply);
         }
         let term = Some(forward.term).filter(|term| *term != ANY_SERVER);
         let is_idempotent = forward.call.request.is_idempotent();
@@ -205,10 +201,12 @@ impl Agent {
             return self.cx.send_to(from, address, Body::ForwardReply { id, origin, outcome });
         }
         if is_idempotent || self.calls.seen.is_new(from, &forward, &RaftView::new(&self.raft)) {
-            if self.calls.transfers_due.is_some() && self.calls.uploads.absorbs_resend(self.cx.now, caller) {
-                return;
+            if self.calls.transfers_due.is_some() {
+                // The call may be a resend, which gets a new reply.
+                self.calls.uploads.note_sign_of_life(caller);
+                self.calls.uploads.remove(caller);
             }
-            if notes.audit == Some(Audit::Requested) && self.cx.config.protocol >= Protocol::V11 {
+            if notes.audit == Some(Audit::Requested) {
                 self.calls.audited.entry(caller).or_default();
             }
             let is_write = matches!(forward.call.request.kind(), Kind::Write);

@@ -184,10 +184,7 @@ impl QuotaKeeper {
 
     /// Returns whether an undecided suspension of the default quota must stay, or `None` if no decision is due.
     fn decide_grace(&mut self, now: Instant, store: &Store) -> Option<bool> {
-        // Protocol 12 cannot record that the suspension stays. A server that has not seen the upgrade can then not tell
-        // whether data was deleted since.
-        let can_keep = store.protocol() >= Protocol::V13;
-        if store.quota_grace != QuotaGrace::Undecided || !can_keep && self.size_since_upgrade.is_none() {
+        if store.quota_grace != QuotaGrace::Undecided || store.protocol() < Protocol::FLOOR {
             return None;
         }
         let size = self.size_since_upgrade.unwrap_or_default().max(store.sizes().charged());
@@ -196,8 +193,7 @@ impl QuotaKeeper {
         // The voters that were upgraded last may have small limits, and their gossip may be late.
         let has_waited = now.since(*self.waiting_since.get_or_insert(now)) >= REPORT_WAIT;
         let memory_limit = self.memory_for(store).filter(|_| self.memory.is_complete || has_waited)?;
-        let is_kept = size >= default_quota(memory_limit);
-        (can_keep || !is_kept).then_some(is_kept)
+        Some(size >= default_quota(memory_limit))
     }
 }
 

@@ -20,7 +20,7 @@ impl Agent {
             return;
         }
 
-        if let Some(server) = self.server_to_query(Protocol::V14)
+        if let Some(server) = self.server_to_query()
             && let Some(names) = self.membership.poll_removal_query(now)
         {
             self.send_query(server, &Signal::RemovalQuery(names));

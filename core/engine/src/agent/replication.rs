@@ -54,7 +54,7 @@ impl Agent {
     /// not the leader, or is handing over.
     pub(super) fn propose_entry(&mut self, bytes: Bytes) -> Option<Position> {
         let term = self.raft.status().term;
-        if self.epoch_term == term || self.store.protocol() < Protocol::V12 {
+        if self.epoch_term == term || self.store.protocol() < Protocol::FLOOR {
             return self.raft.propose(bytes);
         }
         // The run ID is random, so the epoch differs from a lost one of the same term.

@@ -18,7 +18,7 @@ impl Agent {
             return;
         }
 
-        if let Some(server) = self.server_to_query(Protocol::V13) {
+        if let Some(server) = self.server_to_query() {
             let query = Signal::ServiceQuery { node: config.name.clone(), version };
             self.send_query(server, &query);
         }

@@ -318,26 +318,6 @@ fn held_call_is_forwarded_once_the_leader_is_heard_again() {
     assert_eq!(server.take_receivers(), [PeerId::numbered(2)]);
 }
 
-/// A leader that is older than protocol 11 cannot answer probes.
-#[test]
-fn unanswered_query_is_resent_to_an_old_leader_with_capped_backoff() {
-    let mut server = Driver::new(config(3));
-    server.peer_protocol = Protocol::V10;
-    server.hear_raft(2, 2, heartbeat());
-    server.submit(get("a", Index(9), Consistency::Default));
-    let mut asked = Vec::new();
-    while server.now < Instant::ZERO + Duration::from_secs(30) {
-        if !server.take_receivers().is_empty() {
-            asked.push(server.now);
-        }
-        server.now = server.now + Duration::from_millis(50);
-        server.hear_raft(2, 2, heartbeat());
-        server.handle(Input::Timeout);
-    }
-    let pauses: Vec<u64> = asked.windows(2).map(|two| two[1].since(two[0]).as_millis() as u64).collect();
-    assert_eq!(pauses, [500, 1000, 2000, 4000, 4000, 4000, 4000, 4000, 4000]);
-}
-
 #[test]
 fn long_blocked_query_gets_the_full_wait_for_the_next_leader() {
     let mut server = Driver::new(config(3));

@@ -1,11 +1,8 @@
 //! Classifies requests. A request's [`Kind`] determines whether it is a read, which agent handles it, where its result
 //! comes from, and whether it can be retried.
 
-use std::sync::Arc;
-
-use super::{ReadOptions, Request, acl, catalog, operator, session, txn};
+use super::{ReadOptions, Request, acl, operator, txn};
 use crate::id::Index;
-use crate::protocol::Protocol;
 
 /// The kind of a request. `R` is a shared or a mutable reference to its [`ReadOptions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,38 +177,6 @@ impl Request {
     /// Returns whether the request changes the gossip keys of all agents.
     pub(crate) fn changes_keyring(&self) -> bool {
         matches!(self.kind(), Kind::KeyChange)
-    }
-
-    /// Removes the request's informational fields that protocol `version` cannot represent. If these fields remained,
-    /// the request would be rejected until all servers are upgraded.
-    pub(crate) fn fit(&mut self, version: Protocol) {
-        match self {
-            _ if version >= Protocol::V10 => {}
-            Self::Acl(acl::Request::Change(change)) => match &mut **change {
-                acl::Change::CreateToken(token) | acl::Change::UpdateToken(token) => {
-                    token.spelling = acl::Spelling::default();
-                }
-                // Older servers cannot decode the newer syntax version, so fall back to the version that they use to
-                // interpret the rules.
-                acl::Change::SetPolicy(policy) if policy.rules.syntax.is_of_policy() => {
-                    policy.rules.syntax = acl::Syntax::POLICY;
-                }
-                _ => {}
-            },
-            _ if version >= Protocol::V9 => {}
-            Self::Catalog(catalog::Request::Register(what)) => {
-                what.checks.iter_mut().for_each(|check| check.kind.clear());
-            }
-            Self::Session(session::Request::Create(session)) => session.check_lists = None,
-            Self::Txn(txn) => {
-                for op in &mut txn.ops {
-                    if let txn::Op::Catalog(txn::CatalogOp { record: txn::Record::Check(check), .. }) = op {
-                        Arc::make_mut(check).kind.clear();
-                    }
-                }
-            }
-            _ => {}
-        }
     }
 
     /// Returns whether an agent accepts this request when another agent forwards it.

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::filter::{Criteria, Filter};
 use super::{Call, Consistency, Error, ReadOptions, Reply, Response, load, node_page, operator};
 use crate::id::PeerId;
-use crate::protocol::Protocol;
 use crate::time::Duration;
 
 /// A read with a filter, a bound on staleness, or both.
@@ -41,7 +40,7 @@ impl Request {
     }
 
     /// Wraps the execution of a prepared query for the cache. The reply is [`Response::Cached`] with the
-    /// [ties](super::cached::Answer::ties) of the result, or the plain reply if a server predates protocol 12.
+    /// [ties](super::cached::Answer::ties) of the result.
     pub(crate) fn with_ties(request: super::Request) -> Self {
         Self { wants_ties: true, ..Self::new(request) }
     }
@@ -144,8 +143,7 @@ impl Refinement {
         self.filter.is_some()
     }
 
-    /// Returns whether the filter selects service names by their instances. Only a server can apply such a filter, and
-    /// only since release 0.5.0.
+    /// Returns whether the filter selects service names by their instances. Only a server can apply such a filter.
     pub(crate) fn needs_instances(&self) -> bool {
         self.filter.as_deref().is_some_and(Filter::needs_instances)
     }
@@ -153,17 +151,6 @@ impl Refinement {
     /// Returns whether the filter reads only what the unfiltered list of services shows.
     pub(crate) fn reads_only_names_and_tags(&self) -> bool {
         self.filter.as_deref().is_some_and(Filter::reads_only_names_and_tags)
-    }
-
-    /// Returns the oldest protocol version in which [`add_filter_to`](Self::add_filter_to) may be used.
-    pub(crate) const fn forwarded_since(&self) -> Protocol {
-        if self.page_after.is_some() {
-            Protocol::V13
-        } else if self.wants_ties {
-            Protocol::V12
-        } else {
-            Protocol::V10
-        }
     }
 
     /// Adds the filter to a forwarded request if servers can filter that type of read. The staleness bound is not

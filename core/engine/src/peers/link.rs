@@ -37,7 +37,7 @@ pub(crate) enum Verdict {
     Final,
     /// The write has not taken effect, and never will under this ID.
     NotApplied,
-    /// The message was not executed, because a server on its path cannot record results.
+    /// The message was not executed, because a server of 0.7.0 on its path cannot record results yet.
     Unsupported,
 }
 

@@ -132,12 +132,6 @@ impl Body {
     pub const fn is_reply(&self) -> bool {
         matches!(self, Self::ForwardReply { .. })
     }
-
-    /// Returns whether this message is too large to encode on the agent's thread.
-    #[must_use]
-    pub fn is_long(&self) -> bool {
-        matches!(self, Self::ForwardReply { outcome: ForwardOutcome::Reply(Ok(response)), .. } if response.is_long())
-    }
 }
 
 /// A message about the output of a remote command. One agent runs the command, and the other agent collects the output.

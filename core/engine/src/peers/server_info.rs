@@ -20,8 +20,7 @@ pub(crate) const MEMORY_TAG: &str = "lictor_mem";
 /// The name of the tag that holds a client agent's `advertise_reconnect_timeout`, as in Consul.
 pub(crate) const RECONNECT_TIMEOUT_TAG: &str = "rc_tm";
 
-/// The name of the tag that holds a server's soft memory limit in bytes. Release 0.5.0 would enforce a lower figure in
-/// [`MEMORY_TAG`].
+/// The name of the tag that holds a server's soft memory limit in bytes.
 pub(crate) const SOFT_MEMORY_TAG: &str = "lictor_soft";
 
 /// A server, as described by its gossip tags. [`Config::identity`](crate::config::Config::identity) writes these tags.
@@ -73,14 +72,8 @@ pub(crate) fn lowest_memory_limit_of(member: &Member) -> Option<u64> {
     memory_limit_of(member).into_iter().chain(soft).min()
 }
 
-/// Returns the major and minor version of a member's binary, or `None` if the member does not advertise them.
-pub(crate) fn release_of(member: &Member) -> Option<(u32, u32)> {
-    let mut numbers = member.tags.get(crate::protocol::BUILD_TAG)?.split('.').map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-}
-
 pub(crate) fn protocol_in(tags: &Tags) -> Protocol {
-    tags.get(PROTOCOL_TAG).and_then(|version| version.parse().ok()).map_or_else(Protocol::default, Protocol)
+    tags.get(PROTOCOL_TAG).and_then(|version| version.parse().ok()).map_or(Protocol::BASE, Protocol)
 }
 
 impl ServerInfo {

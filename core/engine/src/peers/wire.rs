@@ -64,7 +64,7 @@ pub enum Malformed {
     /// The message uses a protocol version that this agent does not support.
     #[error(
         "protocol version {0} is not supported; this agent supports versions {oldest} to {newest}",
-        oldest = Protocol::default(), newest = Protocol::NEWEST
+        oldest = Protocol::BASE, newest = Protocol::NEWEST
     )]
     Version(u16),
     /// The body exceeds the size limit.
@@ -112,7 +112,7 @@ pub fn encode_frame(envelope: &Envelope) -> Bytes {
         envelope.write(&mut out);
         out.finish()
     };
-    let base = Protocol::default();
+    let base = Protocol::BASE;
     let Written { bytes, lacks, is_broken } = write(Vec::with_capacity(256), base);
     let is_whole = |version| !is_broken || !write(Vec::new(), version).is_broken;
     let reads = envelope.reads;
@@ -154,7 +154,7 @@ pub fn gossip_frame(packet: &[u8]) -> Bytes {
     let mut frame = Vec::with_capacity(HEADER_BYTES + packet.len());
     frame.resize(HEADER_BYTES, 0);
     frame.extend_from_slice(packet);
-    seal(frame, GOSSIP, Protocol::default(), Protocol::default())
+    seal(frame, GOSSIP, Protocol::BASE, Protocol::BASE)
 }
 
 /// Writes the header into the space reserved for it at the start of `frame`.
@@ -164,7 +164,7 @@ fn seal(mut frame: Vec<u8>, kind: u8, version: Protocol, knows: Protocol) -> Byt
     header[0..4].copy_from_slice(&MAGIC);
     header[4..6].copy_from_slice(&version.0.to_le_bytes());
     header[6] = kind;
-    header[7] = if knows > Protocol::default() { u8::try_from(knows.0).unwrap_or(u8::MAX) } else { 0 };
+    header[7] = if knows > Protocol::BASE { u8::try_from(knows.0).unwrap_or(u8::MAX) } else { 0 };
     header[8..12].copy_from_slice(&length.to_le_bytes());
     header[12..16].copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
     frame.into()
@@ -179,7 +179,7 @@ pub fn body_length(header: &[u8; HEADER_BYTES]) -> Result<usize, Malformed> {
         return Err(Malformed::Magic);
     }
     let Protocol(version) = version_of(header);
-    if !(Protocol::default().0..=Protocol::NEWEST.0).contains(&version) {
+    if !(Protocol::BASE.0..=Protocol::NEWEST.0).contains(&version) {
         return Err(Malformed::Version(version));
     }
     let length = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
@@ -229,6 +229,6 @@ pub fn decode_content(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Conten
     };
     let envelope: Envelope = layout::read(&body[used..], version).map_err(|_| Malformed::Body)?;
     // The checksum does not cover this byte. If damage lowered it, the reply would silently omit the newer fields.
-    let knows = Protocol(header[7].into()).max(if of_packet.is_some() { version } else { Protocol::default() });
+    let knows = Protocol(header[7].into()).max(if of_packet.is_some() { version } else { Protocol::BASE });
     Ok(Content::Packet(Packet { envelope: Envelope { knows, ..envelope }, header: of_packet }))
 }

@@ -135,13 +135,13 @@ impl Recovered {
     /// Returns the newest protocol version that the data on disk may require.
     #[must_use]
     pub fn protocol(&self) -> Protocol {
-        let in_force = self.snapshot.as_ref().map_or_else(Protocol::default, |snapshot| snapshot.store.protocol());
+        let in_force = self.snapshot.as_ref().map_or(Protocol::BASE, |snapshot| snapshot.store.protocol());
         // The segment header can lack an activation after a crash, and in a log that release 0.6.0 wrote.
         let by_log = self.log.protocol().max(needed(&self.log.entries));
         // A founder has a log ID before its log says that protocol 11 is active.
         let file = self.files.get(&format!("{FOLDER}{LOG_ID_FILE}")).filter(|_| !self.is_empty());
         let has_id = file.is_some_and(|bytes| state_file::open(bytes).is_ok_and(|file: LogIdFile| file.log.is_some()));
-        let identified = if has_id { Protocol::V11 } else { Protocol::default() };
+        let identified = if has_id { Protocol::V11 } else { Protocol::BASE };
         in_force.max(by_log).max(identified)
     }
 
@@ -246,9 +246,9 @@ impl Recovered {
 pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protocol {
     let version = |entry: &Entry| match &entry.payload {
         Payload::Command(bytes) => needed_by_command(bytes),
-        Payload::Noop | Payload::Configuration(_) => Protocol::default(),
+        Payload::Noop | Payload::Configuration(_) => Protocol::BASE,
     };
-    entries.into_iter().map(version).max().unwrap_or_default()
+    entries.into_iter().map(version).max().unwrap_or(Protocol::BASE)
 }
 
 fn needed_by_command(bytes: &[u8]) -> Protocol {

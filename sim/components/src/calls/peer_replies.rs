@@ -20,21 +20,10 @@ use crate::harness::requests::{blocking, get, index_of, instances, list, put, re
 pub(super) fn sizes(rng: &mut Rng) -> CheckOutcome {
     /// The part of a message that is reserved for its envelope.
     const RESERVE: usize = 96;
-    // Protocol 10 has no chunks, so the driver must know which messages take long to encode.
-    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
-    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.protocol = protocol)?;
-    for number in 1..=3 {
-        cluster.must(0, put(&"k".repeat(200 + number), 400_000))?;
-        cluster.must(1, list("k", stale()))?;
-        let is_long = cluster.sent.iter().any(|sent| sent.envelope.body.is_long());
-        let expected = number == 3 && protocol == Protocol::V10;
-        same!("reads/takes-long", is_long, expected, "whether a reply with {number} values has a long message");
-    }
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
+    cluster.must(1, list("k", stale()))?;
     let envelope = cluster.sent.pop().expect("the list should have a reply").envelope;
     check_encoding(rng, &envelope)?;
-
-    // Replies without chunks count towards the budget for this long.
-    cluster.run(millis(50));
 
     // The instances share one large node record, so the test needs little memory.
     let register = |node, size| catalog::Request::Register(registration(node, &"x".repeat(size), "0"));
@@ -123,10 +112,8 @@ pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
 
 /// Checks that a client agent keeps a blocking query on a server until that server is silent after a probe.
 pub(super) fn silent_server(rng: &mut Rng) -> CheckOutcome {
-    // Protocol 10 does not wait for another server to answer first.
-    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
-    let search = if protocol == Protocol::V10 { Duration::ZERO } else { millis(250) / 4 };
-    let mut cluster = Cluster::start(rng, Shape::of(2, 1), |config| config.protocol = protocol)?;
+    let search = millis(250) / 4;
+    let mut cluster = Cluster::start(rng, Shape::of(2, 1), |_| {})?;
     let index = index_of(cluster.must(2, get("k", stale()))?);
     cluster.run(millis(600));
     cluster.sent.clear();

@@ -194,10 +194,6 @@ impl AccessControl {
         }
         let config = &world.hosts[0].config;
         let datacenter = config.acl.datacenter.as_ref().filter(|_| source == Source::Forwarded);
-        // An agent before protocol 9 receives tokens without their expiry time, and notices only their deletion.
-        let ignores_expiry = matches!(source, Source::CacheOrReplica | Source::RemoteCache)
-            && world.hosts.iter().any(|host| host.config.protocol < lictor_core::protocol::Protocol::V9);
-        let since = if ignores_expiry { Instant::ZERO } else { since };
         let mut rights = ledger.rights_of(token, datacenter.unwrap_or(&config.datacenter), oldest, since);
         if exempts("access/authorized", may_be_down && self.plan.down_policy == DownPolicy::Allow) {
             rights.push(Rights::new(Vec::new(), Access::Write));

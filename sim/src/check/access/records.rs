@@ -8,7 +8,6 @@ use lictor_core::api::acl::{
 };
 use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
-use lictor_core::protocol::Protocol;
 use lictor_core::store::Command;
 use lictor_core::store::acl::{self, AuthCommand};
 use lictor_model::acl::{Tables, agrees, validation};
@@ -207,12 +206,7 @@ fn check_write(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> 
 fn check_read(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> Result<Option<Index>, String> {
     let ledger = world.record.shared.lock::<Ledger>();
     let may_omit = |token: &Token| ledger.may_have_expired(token, world, call);
-    // An agent of an older release drops the token fields that it does not know. Another datacenter's release is unknown.
-    let is_lossy = world.hosts[call.host].config.protocol < Protocol::V10 || call.remote.is_some();
-    let is_same = |stored: &Token, shown: &Token| {
-        let plain = |token: &Token| Token { details: None, ..token.clone() };
-        stored == shown || exempts("acl/query-matches-model", is_lossy && plain(stored) == plain(shown))
-    };
+    let is_same = |stored: &Token, shown: &Token| stored == shown;
     let shows = |tables: &Tables| match (request, reply) {
         (Acl::Info { id, .. }, Ok(Response::Tokens(read))) => {
             are_listed(tables.token(id).into_iter(), &read.value, is_same)

@@ -16,7 +16,6 @@ use lictor_core::api::catalog::{self, Check, Registration};
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::config::DefaultPolicy;
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_core::store::Command;
 use lictor_core::time::Instant;
 use uuid::Uuid;
@@ -74,10 +73,10 @@ impl Reports {
         let node = &report.node.name;
         let is_own = before.node(node).is_some_and(|stored| stored.id.eq_ignore_ascii_case(&report.node.id));
         require!(
-            before.protocol >= Protocol::V13 && is_own && self.may_write_node(world, report),
+            is_own && self.may_write_node(world, report),
             "access/report-authorized",
             [Entry(index), Subject::name(node)],
-            "log entry {index} reports check results of {node}, which needs protocol 13, the node's own agent and \
+            "log entry {index} reports check results of {node}, which needs the node's own agent and \
              write access to the node"
         );
 

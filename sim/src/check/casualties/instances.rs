@@ -9,7 +9,6 @@ use lictor_core::agent::Agent;
 use lictor_core::api::catalog::Check;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID, SERVER_SERVICE};
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 
 use super::quorum::is_linked;
@@ -145,7 +144,7 @@ impl Reporter {
 
             let is_controlled = service == SERVICE && is_controlled(world, host, agent);
             let promptly = if is_controlled { CHECK_INTERVAL + WRITES_WITHIN } else { WRITES_WITHIN };
-            let refused = if is_controlled && may_report_status(world, host) { Instant::ZERO } else { self.refused };
+            let refused = if is_controlled && has_agent_token(world, host) { Instant::ZERO } else { self.refused };
 
             // The agent finds the changes of others at its next comparison. A write that left the row alone is no excuse.
             let changed = if is_controlled { self.check_changed } else { world.now() };
@@ -189,12 +188,6 @@ fn is_controlled(world: &World, host: usize, agent: &Agent) -> bool {
     !world.plan.has("checks")
         && agent.local().check(CHECK).is_some()
         && world.record.model.latest().check(&world.hosts[host].config.name, CHECK).is_some()
-}
-
-/// Returns whether the servers accept the status of an existing check with the agent's own token.
-fn may_report_status(world: &World, host: usize) -> bool {
-    let protocol = world.record.model.latest().protocol.min(world.hosts[host].config.protocol);
-    protocol >= Protocol::V13 && has_agent_token(world, host)
 }
 
 /// Returns whether this datacenter stores the agent's own token.

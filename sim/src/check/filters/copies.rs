@@ -10,12 +10,11 @@ use lictor_core::acl::Access;
 use lictor_core::api::{Request, catalog, health};
 use lictor_core::config::DefaultPolicy;
 use lictor_core::id::{CallId, Index};
-use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 use lictor_model::acl::Tables;
 
-use super::rows::{Row, normalized, result, rows_of, without_grpc};
+use super::rows::{Row, normalized, result, rows_of};
 use crate::check::window::{Window, sees_everything, unwrapped};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
@@ -85,12 +84,8 @@ impl Checker for Copies {
             rows_of(unwrapped(response)).map(|(rows, _)| if is_sorted_by_node { rows } else { normalized(rows) });
         let expected = |state: &State| readable(world, call, state, &state.acl);
         let is_hidden = || shown.as_ref().is_some_and(Vec::is_empty) && window.may_hide();
-        let lacks_only_grpc = || {
-            window.may_pass_agent_before_v10() && states.iter().any(|state| expected(state).map(without_grpc) == shown)
-        };
         require!(
-            states.iter().any(|state| expected(state) == shown)
-                || exempts("copies/read-is-current", is_hidden() || window.may_lack_fields() || lacks_only_grpc()),
+            states.iter().any(|state| expected(state) == shown) || exempts("copies/read-is-current", is_hidden()),
             "copies/read-is-current",
             [],
             "no server had this result during the call\n    result: {shown:?}\n    latest: {:?}",
@@ -103,15 +98,10 @@ impl Checker for Copies {
             let at_index = window.state_at(read.index);
             // A result can be older than its token.
             let known = expected(&at_index).or_else(|| readable(world, call, &at_index, &states[0].acl));
-            // Before protocol 9, a service's tags are not part of its checks, so a change of the tags wakes no query.
-            let may_miss_tags = state_filter.is_some() && at_index.protocol < Protocol::V9;
             let is_unchanged = |state: &State| state.visible_index() <= read.index || expected(state) == known;
             require!(
                 Window::local(world, due).states().iter().any(|state| is_unchanged(state))
-                    || exempts(
-                        "copies/wakes-in-time",
-                        !world.is_calm_since(call.invoked) || window.may_hide() || may_miss_tags
-                    ),
+                    || exempts("copies/wakes-in-time", !world.is_calm_since(call.invoked) || window.may_hide()),
                 "copies/wakes-in-time",
                 [],
                 "missed wake-up: the query returned more than {WAKE_WITHIN:?} after its result had changed on all servers"

@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::{ReadMeta, Request, Response, catalog, health};
 use lictor_core::id::{CallId, Index};
-use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_model::State;
 
@@ -29,7 +28,7 @@ use crate::kernel::oracle::session::DRIFT_PERCENT;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
-use rows::{Row, instances_for, normalized, result, rows_of, without_grpc};
+use rows::{Row, instances_for, normalized, result, rows_of};
 
 /// The time that a secondary datacenter may need to resolve a token. A query blocks only afterwards, so until then any
 /// change makes its index outdated.
@@ -89,22 +88,8 @@ fn is_current(world: &World, call: &OpenCall, index: Index) -> bool {
         let request = &call.call.request;
         let found = instances_for(state, request).or_else(|| state.read(request.unwrapped()));
         let is_unchanged = found.is_some_and(|found| found.changed <= index);
-        state.protocol >= Protocol::V10 && state.visible_index() >= index && is_unchanged
+        state.visible_index() >= index && is_unchanged
     })
-}
-
-/// Returns the plain request for a list of services if an old agent has lost its filter. Protocols before 10 cannot
-/// forward a filter, and only a server can apply it to this list.
-fn without_lost_filter<'a>(
-    window: Window<'_>,
-    request: &'a Request,
-    response: &Response,
-    index: Index,
-) -> Option<&'a Request> {
-    let is_lost = matches!(unwrapped(response), Response::ServiceNames(_))
-        && window.may_pass_agent_before_v10()
-        && !is_result(&window.state_at(index), request, response);
-    exempts("filter/exact-result", is_lost).then(|| request.unwrapped())
 }
 
 fn check_result(
@@ -115,24 +100,9 @@ fn check_result(
     meta: ReadMeta,
 ) -> CheckOutcome {
     let state = window.state_at(meta.index);
-    // Missing fields do not change which rows a list has, except for checks that are filtered by their service's tags.
-    let has_same_nodes = || {
-        let expected = normalized(result(&state, request).unwrap_or_default());
-        expected.iter().map(Row::node_name).eq(normalized(rows.to_vec()).iter().map(Row::node_name))
-    };
-    let is_filtered_checks = matches!((request, unwrapped(response)), (Request::Refined(_), Response::Checks(_)));
-    // Until protocol 9 is active, new service tags do not raise the index of the service's checks.
-    let may_have_newer_tags = state.protocol < Protocol::V9 && matches!(unwrapped(response), Response::Checks(_));
-    let lacks_fields = || (may_have_newer_tags || window.may_lack_fields()) && (is_filtered_checks || has_same_nodes());
-    let is_exempt = |rule| exempts(rule, rows.is_empty() && window.may_hide() || lacks_fields());
-    let lacks_only_grpc = |state: &State| {
-        window.may_pass_agent_before_v10()
-            && result(state, request).is_some_and(|all| normalized(without_grpc(all)) == normalized(rows.to_vec()))
-    };
+    let is_exempt = |rule| exempts(rule, rows.is_empty() && window.may_hide());
     require!(
-        is_result(&state, request, response)
-            || is_exempt("filter/exact-result")
-            || exempts("filter/exact-result", lacks_only_grpc(&state)),
+        is_result(&state, request, response) || is_exempt("filter/exact-result"),
         "filter/exact-result",
         [],
         "the result is not that of its index {}\n    result:   {rows:?}\n    expected: {:?}",
@@ -144,9 +114,7 @@ fn check_result(
     }
     let window = Window { is_stale: window.is_stale && !matches!(response, Response::Refetched(_)), ..window };
     require!(
-        window.states().iter().any(|state| is_result(state, request, response))
-            || is_exempt("filter/read-is-current")
-            || exempts("filter/read-is-current", window.states().iter().any(|state| lacks_only_grpc(state))),
+        window.states().iter().any(|state| is_result(state, request, response)) || is_exempt("filter/read-is-current"),
         "filter/read-is-current",
         [],
         "the result at index {} was outdated before the read began",
@@ -238,8 +206,7 @@ impl Checker for Filters {
         }
         let Some((rows, meta)) = rows_of(unwrapped(response)) else { return Ok(()) };
         let window = Window::of(world, call);
-        let unfiltered = without_lost_filter(window, request, response, meta.index);
-        check_result(window, unfiltered.unwrap_or(request), response, &rows, meta)?;
+        check_result(window, request, response, &rows, meta)?;
         check_wake(world, call, meta.index, blocked.is_some_and(|blocked| blocked.was_current == Some(true)))
     }
 
@@ -264,15 +231,7 @@ impl Checker for Filters {
             }
             let may_wait = matches!(request, Request::Cached(_)) || world.hosts[host].config.acl.is_on();
             let is_late = blocked.overdue.is_late(now, may_wait);
-            // Before protocol 9, a service's tags are not part of its checks, so a change of the tags wakes no query.
-            let has_only_new_tags = || {
-                Window::of(world, call).state_at(blocked.index).protocol < Protocol::V9
-                    && state.read(request.unwrapped()).is_some_and(|found| found.changed <= blocked.index)
-            };
-            if exempts(
-                "filter/no-missed-wake-up",
-                is_late && (Window::of(world, call).may_hide() || has_only_new_tags()),
-            ) {
+            if exempts("filter/no-missed-wake-up", is_late && Window::of(world, call).may_hide()) {
                 released.push(*id);
                 continue;
             }

@@ -96,17 +96,6 @@ pub(super) fn normalized(mut rows: Vec<Row>) -> Vec<Row> {
     rows
 }
 
-/// Clears the gRPC fields of check definitions, as a reply in protocol 9 or earlier does.
-pub(super) fn without_grpc(mut rows: Vec<Row>) -> Vec<Row> {
-    for check in rows.iter_mut().flat_map(|row| &mut row.checks) {
-        if let Some(definition) = &mut Arc::make_mut(check).definition {
-            definition.grpc.clear();
-            definition.grpc_use_tls = false;
-        }
-    }
-    rows
-}
-
 impl Row {
     /// Returns the name of the row's node.
     pub(crate) fn node_name(&self) -> &str {

@@ -9,7 +9,6 @@ use lictor_core::api::health::Instance;
 use lictor_core::api::prepared::ExecutedQuery;
 use lictor_core::api::{Request, Response};
 use lictor_core::id::CallId;
-use lictor_core::protocol::Protocol;
 use lictor_model::State;
 
 use super::window::{Window, sees_everything, unwrapped};
@@ -64,8 +63,7 @@ impl Checker for Discovery {
 
 /// Returns whether the server of a cached execution must have reported which instances the cache may shuffle.
 fn cache_knows_ties(window: Window<'_>, result: &ExecutedQuery) -> bool {
-    let is_new = window.world.hosts.iter().all(|host| host.config.protocol >= Protocol::V12);
-    is_new && window.is_local() && result.failovers == 0
+    window.is_local() && result.failovers == 0
 }
 
 /// Returns the instances of the named service, or of all services if `name` is `None`, ordered by node and ID.

@@ -121,11 +121,7 @@ pub(crate) fn check(window: Window<'_>, agent: &str, request: &api::Request, rep
     let states = window.states();
     let is_explained = |is_hidden| states.iter().any(|state| explains(state, Execution { is_hidden, ..execution }));
     require!(
-        is_explained(false)
-            || exempts(
-                "query/exact-result",
-                window.may_hide() && is_explained(true) || reply.is_ok() && window.may_lack_fields()
-            ),
+        is_explained(false) || exempts("query/exact-result", window.may_hide() && is_explained(true)),
         "query/exact-result",
         [],
         "the reply to {request:?} matches no state that existed during the call\n    newest definition of the \

@@ -22,7 +22,6 @@ use std::collections::BTreeMap;
 use lictor_core::api::{Call, Request, operator};
 use lictor_core::id::{CallId, PeerId, Round, Term};
 use lictor_core::io::{Incoming, Input};
-use lictor_core::protocol::Protocol;
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
 
@@ -119,10 +118,7 @@ impl Promises {
     }
 
     fn note_answer(&mut self, world: &World, host: usize, term: Term, round: Round) {
-        // Earlier protocols cannot tell a leader about a probation.
-        let is_on_probation = world.agent(host).is_some_and(|agent| agent.raft().is_on_probation())
-            && !world.plan.has("upgrade")
-            && world.hosts.iter().all(|host| host.config.protocol >= Protocol::V11);
+        let is_on_probation = world.agent(host).is_some_and(|agent| agent.raft().is_on_probation());
         let answered = self.answered.entry(world.hosts[host].config.id).or_default();
         answered.is_on_probation = is_on_probation;
         if !is_on_probation {

@@ -7,7 +7,6 @@ use lictor_core::api::session::{self, NewSession, Session};
 use lictor_core::api::txn::{CatalogOp, Record};
 use lictor_core::api::{Request, history, snapshot};
 use lictor_core::id::{Index, SessionId, parse_uuid};
-use lictor_core::protocol::Protocol;
 use lictor_core::store::kv::{Command as Write, Mode};
 use lictor_core::store::txn::Op;
 use lictor_core::store::{self, Command, expiry};
@@ -19,15 +18,13 @@ pub(super) struct Expected<'a> {
     request: &'a Request,
     /// The node of the agent that received the request.
     node: &'a str,
-    /// Whether an old agent may have dropped the fields that protocol 9 added: check types and check lists.
-    may_drop_fields: bool,
     /// Whether a leader at its quota may have shortened the outputs of checks.
     pub(super) may_cut_outputs: bool,
 }
 
 impl<'a> Expected<'a> {
     /// Returns `None` for the kinds of write that other checkers judge.
-    pub(super) fn of(request: &'a Request, node: &'a str, oldest: Protocol) -> Option<Self> {
+    pub(super) fn of(request: &'a Request, node: &'a str) -> Option<Self> {
         use catalog::Request::{Deregister, Register, RegisterKeepingNode};
         use prepared::Request::{Create, Delete, Update};
         let is_known = matches!(
@@ -40,7 +37,7 @@ impl<'a> Expected<'a> {
                 | Request::Prepared(Create(_) | Update { .. } | Delete { .. })
                 | Request::Snapshot(snapshot::Request::Restore { .. })
         );
-        is_known.then_some(Self { request, node, may_drop_fields: oldest < Protocol::V9, may_cut_outputs: false })
+        is_known.then_some(Self { request, node, may_cut_outputs: false })
     }
 
     pub(super) fn matches(&self, step: &Step) -> bool {
@@ -92,14 +89,11 @@ impl<'a> Expected<'a> {
             && logged.lock_delay == wanted.lock_delay.min(Duration::from_secs(60))
             && logged.behavior.to_string() == or(&wanted.behavior, "release")
             && logged.ttl == wanted.ttl
-            && (logged.check_lists == wanted.check_lists || self.may_drop_fields && logged.check_lists.is_none())
+            && logged.check_lists == wanted.check_lists
     }
 
     fn is_check(&self, wanted: &Check, logged: &Check) -> bool {
         let mut wanted = Check { id: or(&wanted.id, &wanted.name), service_tags: Vec::new(), ..wanted.clone() };
-        if self.may_drop_fields && logged.kind.is_empty() {
-            wanted.kind.clear();
-        }
         if self.may_cut_outputs && wanted.output.starts_with(&logged.output) {
             wanted.output.clone_from(&logged.output);
         }

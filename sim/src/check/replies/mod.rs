@@ -20,7 +20,6 @@ use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::txn::{self, Verb};
 use lictor_core::api::{Consistency, Error, Reply, Request, Response, health, session, snapshot};
 use lictor_core::id::{CallId, Index, SessionId};
-use lictor_core::protocol::Protocol;
 use lictor_model::history::Content;
 use lictor_model::{State, Step, agrees};
 
@@ -84,53 +83,6 @@ fn is_denied(world: &World, call: &OpenCall, reply: &Reply) -> bool {
     })
 }
 
-/// Clears the fields that an agent with an older protocol cannot pass on.
-fn without_newer_fields(reply: &Reply) -> Reply {
-    let clear = |check: &mut Arc<catalog::Check>| {
-        let check = Arc::make_mut(check);
-        check.kind.clear();
-        check.service_tags.clear();
-        check.definition = None;
-    };
-    let mut response = reply.clone()?;
-    match &mut response {
-        Response::Checks(read) => read.value.iter_mut().for_each(clear),
-        Response::HealthOf(read) => read.value.iter_mut().flat_map(|instance| &mut instance.checks).for_each(clear),
-        Response::Sessions(read) => read.value.iter_mut().for_each(|session| Arc::make_mut(session).check_lists = None),
-        Response::Renewed(session) => Arc::make_mut(session).check_lists = None,
-        Response::Queries(read) => {
-            for query in read.value.iter_mut().map(Arc::make_mut) {
-                query.template.remove_empty_tags = false;
-                query.service.node_meta.clear();
-                query.service.service_meta.clear();
-                query.service.ignored_checks.clear();
-                query.service.connect = false;
-            }
-        }
-        Response::Txn(outcome) => {
-            for result in &mut outcome.results {
-                if let txn::OpResult::Catalog(txn::Record::Check(check)) = result {
-                    clear(check);
-                }
-            }
-        }
-        _ => {}
-    }
-    Ok(response)
-}
-
-/// Returns the oldest protocol that an agent on the call's path may use.
-fn oldest_protocol(world: &World, call: &OpenCall) -> Protocol {
-    world.record.model.at(call.floor).protocol.min(world.hosts[call.host].config.protocol)
-}
-
-/// Returns whether a reply matches the model's in all fields that the agents on the call's path know.
-pub(super) fn is_expected(world: &World, call: &OpenCall, reply: &Reply, expected: &Reply) -> bool {
-    let oldest = oldest_protocol(world, call);
-    agrees(reply, expected)
-        || oldest < Protocol::V10 && agrees(&without_newer_fields(reply), &without_newer_fields(expected))
-}
-
 /// Returns whether a reply is what a token without permissions gets. Such a token can still see the `consul` service.
 fn shows_nothing(reply: &Reply) -> bool {
     match reply {
@@ -157,8 +109,7 @@ fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome
     }
     // With ACLs, a change to the caller's rules also raises the index.
     let has_index = |expected| index.is_none_or(|it| it == expected || it > expected && config.acl.is_on());
-    let found =
-        results.find(|(_, expected)| has_index(expected.index) && is_expected(world, call, reply, &expected.reply));
+    let found = results.find(|(_, expected)| has_index(expected.index) && agrees(reply, &expected.reply));
     drop(results);
     // No down policy permits managing ACLs, which it takes to see a prepared query's token, or a query without a name.
     let hides_tokens = matches!(reply, Ok(Response::Queries(read))
@@ -259,15 +210,14 @@ fn is_filtered(reply: &Reply, expected: &Reply) -> bool {
 fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
     let request = &call.call.request;
     let node = &world.hosts[call.host].config.name;
-    let Some(mut expected) = commands::Expected::of(request, node, oldest_protocol(world, call)) else { return Ok(()) };
+    let Some(mut expected) = commands::Expected::of(request, node) else { return Ok(()) };
     expected.may_cut_outputs = world.overloaded_until >= Some(call.invoked);
     let model = &world.record.model;
     let steps = model.steps(call.floor, model.applied());
     let steps = &steps[steps.partition_point(|step| world.record.committed_at(step.state.applied) < call.invoked)..];
     let entries = || steps.iter().filter(|step| expected.matches(step) && has_author(world, step, call));
-    let fits = |expected: &Reply| {
-        is_expected(world, call, reply, expected) || !sees_everything(world, call) && is_filtered(reply, expected)
-    };
+    let fits =
+        |expected: &Reply| agrees(reply, expected) || !sees_everything(world, call) && is_filtered(reply, expected);
     let entry = entries().find(|step| step.effect.reply.as_ref().is_some_and(fits));
     // The down policy can take a token's permissions between the proposal and the reply.
     let has_lost_permissions = || {

@@ -17,7 +17,6 @@ use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Consistency, ReadOptions, Request, Response, acl, agent, cached, catalog, event};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Notice;
-use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 
 use super::Board;
@@ -369,9 +368,7 @@ impl Workload for Drill {
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         let is_granted = match &answer {
             Answer::Reply(Ok(Response::TokenReplication(status))) => {
-                let mut path = world.leader().into_iter().chain([call.host]);
-                let knows_cause = path.all(|host| world.hosts[host].config.protocol >= Protocol::V10);
-                let is_awaited = self.reports.is_awaited(status, knows_cause);
+                let is_awaited = self.reports.is_awaited(status);
                 if is_awaited {
                     self.reports.check_resumed(world, call.invoked)?;
                 }

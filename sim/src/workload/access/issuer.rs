@@ -62,9 +62,9 @@ impl Issuer {
         Self { plan, client: Client::new("provider"), open: 0 }
     }
 
-    /// Returns whether tokens get inline rules. Policies need protocol 9.
+    /// Returns whether tokens get inline rules. The first tokens are requested before the cluster has formed.
     fn is_legacy(&self, world: &World) -> bool {
-        self.plan.legacy_tokens || world.record.model.latest().protocol < Protocol::V9
+        self.plan.legacy_tokens || world.record.model.latest().protocol < Protocol::FLOOR
     }
 
     fn create(&self, world: &World, name: &str, holder: &Holder) -> Request {

@@ -78,12 +78,9 @@ impl Reports {
 
     /// Returns whether ACL replication has reached the expected `status`. Replication must fail repeatedly while the
     /// replication token is wrong, and must succeed otherwise.
-    ///
-    /// If `knows_cause` is false, a failure is accepted without its error message. Protocols before version 10 drop
-    /// that message when they forward the status.
-    pub(super) fn is_awaited(&self, status: &Replication, knows_cause: bool) -> bool {
+    pub(super) fn is_awaited(&self, status: &Replication) -> bool {
         let is_expected = if let Some(outage) = &self.outage {
-            let has_cause = status.error.as_ref().map_or(!knows_cause, |error| error.contains(outage.cause));
+            let has_cause = status.error.as_ref().is_some_and(|error| error.contains(outage.cause));
             has_cause && status.failed.is_some() && outage.failures.len() >= 3
         } else {
             let has_succeeded = status.succeeded.is_some_and(|ago| status.failed.is_none_or(|failed| ago < failed));

@@ -12,7 +12,6 @@ use lictor_core::api::{self, Error, ReadOptions};
 use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::FileOp;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use lictor_model::acl::requests::{Requests, root};
@@ -135,10 +134,7 @@ fn requests<'a>(rng: &'a mut Rng, world: &'a World) -> Requests<'a> {
 impl Traffic for Administrators {
     fn next(&mut self, world: &mut World, Turn { rng, client, host }: Turn<'_>) -> Option<Step> {
         let state = world.record.model.latest();
-        // With an older active protocol version, the leader would drop the fields that the version lacks.
-        if state.protocol < Protocol::V10
-            || world.hosts[host].config.acl.master_token.as_deref() != Some(root(&state.acl)?)
-        {
+        if world.hosts[host].config.acl.master_token.as_deref() != Some(root(&state.acl)?) {
             return None;
         }
         let request = match rng.below(30) {

@@ -9,7 +9,6 @@ mod writes;
 
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::id::CallId;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use reader::Reader;
@@ -229,10 +228,6 @@ impl Workload for Changes {
     }
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        // Older protocols have no change streams.
-        if world.record.model.latest().protocol < Protocol::V10 {
-            return Ok(());
-        }
         self.readers.iter().try_for_each(|reader| reader.judge.check_convergence(world))
     }
 

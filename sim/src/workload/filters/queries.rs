@@ -4,7 +4,6 @@ use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Meta, Node,
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::{ReadOptions, Request, health, refined};
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_model::State;
 
@@ -123,8 +122,6 @@ pub(super) fn pair(rng: &mut Rng, world: &World, is_foreign: bool) -> [refined::
     let node_meta = if is_foreign { Meta::new() } else { node_meta(rng, 25, 8) };
     let filter = Filter { near: None, node_meta: node_meta.clone() };
     let read = ReadOptions::default();
-    // Older protocols cannot forward the filter, which only a server can apply to the list of services.
-    let filters_names = world.hosts.iter().all(|host| host.config.protocol >= Protocol::V10);
     let (request, fields): (Request, _) = match rng.below(13) {
         0..5 => (health::Request::Service { name, tag, passing: rng.one_in(2), filter, read }.into(), HEALTH),
         5..8 => (catalog::Request::Service { name, tag, filter, read }.into(), INSTANCE),
@@ -134,7 +131,7 @@ pub(super) fn pair(rng: &mut Rng, world: &World, is_foreign: bool) -> [refined::
             (health::Request::State { state, filter, read }.into(), CHECK)
         }
         10 => (catalog::Request::Nodes { filter, read }.into(), NODE),
-        _ => (catalog::Request::Services { node_meta, read }.into(), if filters_names { INSTANCE } else { &[][..] }),
+        _ => (catalog::Request::Services { node_meta, read }.into(), INSTANCE),
     };
     let takes_tags = matches!(
         request,

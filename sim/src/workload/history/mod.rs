@@ -104,8 +104,8 @@ impl Traffic for History {
             return Some(step);
         }
         let state = world.record.model.latest();
-        // Older protocols refuse history requests, so a few are enough.
-        if state.protocol < Protocol::V10 && !rng.one_in(10) {
+        // A few requests are enough while the cluster has not formed.
+        if state.protocol < Protocol::FLOOR && !rng.one_in(10) {
             return None;
         }
         let is_narrow = world.plan.has_access_control() && rng.one_in(3);

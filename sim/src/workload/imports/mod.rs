@@ -203,7 +203,7 @@ impl Traffic for Imports {
         match &self.transfer {
             Some(transfer) if client == 0 => Some(transfer.step()),
             // An image must not be newer than the active protocol.
-            None if client == 0 && world.record.model.latest().protocol >= Protocol::V10 => self.draw(world, rng),
+            None if client == 0 && world.record.model.latest().protocol >= Protocol::FLOOR => self.draw(world, rng),
             // This abort races with the next step. An abort with a different restore ID must have no effect.
             Some(transfer) if transfer.is_restore() && rng.one_in(10) => {
                 let id = if rng.one_in(2) { transfer.id } else { rng.uuid() };

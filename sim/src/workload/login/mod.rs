@@ -10,7 +10,6 @@ mod requests;
 use lictor_core::api::acl::AuthChange;
 use lictor_core::id::CallId;
 use lictor_core::io::{Fetch, Input};
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -113,10 +112,6 @@ struct Logins {
 
 impl Traffic for Logins {
     fn next(&mut self, world: &mut World, Turn { rng, host, .. }: Turn<'_>) -> Option<Step> {
-        // An agent of an older release has no route for these requests.
-        if world.hosts[host].config.protocol < Protocol::V10 {
-            return None;
-        }
         let tables = &world.record.model.latest().acl;
         let method = *rng.pick(&METHODS);
         let rule = tables.bindings.values().find(|rule| rule.auth_method == method).map(|rule| rule.id);
@@ -172,15 +167,6 @@ fn draw_attempt(rng: &mut Rng, world: &World, method: &str) -> Attempt {
         is_operator: rng.one_in(3),
         ..requests::valid_attempt(world, method)
     }
-}
-
-/// Returns whether logins are available on every agent of this datacenter. They need protocol 10 on these agents, and
-/// also in the primary datacenter, because a secondary issues tokens only with incremental replication.
-fn supports_logins(world: &World) -> bool {
-    let name = datacenter_name(0);
-    let primary = Window { datacenter: &name, ..Window::local(world, world.now()) };
-    world.agents().all(|(host, _)| world.hosts[host].config.protocol >= Protocol::V10)
-        && (world.is_primary() || primary.states().iter().any(|state| state.protocol >= Protocol::V10))
 }
 
 impl Workload for Logins {
@@ -246,9 +232,6 @@ impl Workload for Logins {
             return Ok(());
         };
         if self.drill.is_none() {
-            if exempts("login/works-when-calm", !supports_logins(world)) {
-                return Ok(());
-            }
             self.drill = Some(Drill::new(access.clone(), world.now()));
             self.timers.set(world, Duration::ZERO, Timer::Drill);
         }

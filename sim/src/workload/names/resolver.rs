@@ -75,10 +75,7 @@ impl Names {
                 let window =
                     Window { world, datacenter: &asked.datacenter, since: *since, is_stale: self.options.allow_stale };
                 let judge = Judge { options: &self.options, asked, answer: &answer, is_elsewhere };
-                let outcome = judge.check(&window.states(), window.may_hide(), last);
-                if !exempts("dns/exact-answer", outcome.is_err() && window.may_lack_fields()) {
-                    outcome?;
-                }
+                judge.check(&window.states(), window.may_hide(), last)?;
                 self.counts.answers += u64::from(!answer.answers.is_empty());
                 self.counts.missing += u64::from(answer.code == Code::NoSuchName);
                 return check_following(&asked.question, answer).map(|()| None);

@@ -225,9 +225,8 @@ impl Workload for Text {
         if !world.has_clients() {
             return Ok(());
         }
-        // Some generated rules are valid only in the newest protocol version, which is activated once every server has
-        // started.
-        if !world.agents().any(|(_, agent)| agent.store().protocol() >= Protocol::V10) {
+        // The cases need a cluster that has formed.
+        if !world.agents().any(|(_, agent)| agent.store().protocol() >= Protocol::FLOOR) {
             self.pause(world, timer as usize);
             return Ok(());
         }

@@ -3,7 +3,6 @@
 use lictor_core::api::acl::{
     Change, Grants, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Syntax, Token, TokenSpec,
 };
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use lictor_model::acl::Tables;
@@ -23,13 +22,12 @@ const DATACENTERS: [&str; 2] = [DATACENTER, "dc2"];
 
 /// Generates a change. If the change is for an existing token, `secret` selects that token.
 pub(super) fn draw_change(rng: &mut Rng, world: &World, secret: &str, number: u64) -> Change {
-    let has_old_agent = world.hosts.iter().any(|host| host.config.protocol < Protocol::V10);
     let draw = Draw {
         description: if rng.one_in(8) { String::new() } else { format!("of {number}") },
         rng,
         tables: &world.record.model.latest().acl,
         time_of_day: world.hosts[0].time_of_day(world.now()),
-        may_limit: !has_old_agent && world.plan.datacenter.is_none(),
+        may_limit: world.plan.datacenter.is_none(),
     };
     draw.change(secret)
 }

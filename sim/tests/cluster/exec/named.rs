@@ -192,11 +192,3 @@ fn disabling_by_a_reload_stops_running_and_queued_commands() {
     Job::new(shell(), on_n7(ROOT)).finish(&mut cluster);
     assert!(!has_started(&cluster));
 }
-
-#[test]
-fn command_rules_need_protocol_10() {
-    let mut cluster = Cluster::servers_with(6, 1, |config| (config.acl, config.protocol) = (acl(), Protocol::V9));
-    cluster.run(SECOND * 5);
-    set_policy(&mut cluster, "keys", MAY_WRITE_ALL).unwrap();
-    assert!(matches!(set_policy(&mut cluster, "deploy", MAY_DEPLOY), Err(Error::NotYet { .. })));
-}

@@ -385,21 +385,3 @@ fn change_that_is_resent_after_a_lost_reply_does_not_undo_a_later_change() {
     assert_succeeds(&mut cluster, call);
     assert_eq!(users(&cluster, OLD), 3);
 }
-
-#[test]
-fn change_from_an_older_agent_needs_no_run_id() {
-    let mut cluster = start_single_server(11);
-    let call = Call::new(Request::Use(NEW.to_owned()));
-    let envelope = Envelope {
-        from: peer_id(2),
-        to: peer_id(1),
-        address: address(2),
-        cluster: cluster_tag("dc1"),
-        body: Body::Forward(Forward { id: CallId(1), origin: 1, term: Term(0), run: 0, call }),
-        knows: Protocol::V9,
-        reads: Protocol::V9,
-    };
-    cluster.input(1, Input::Message(envelope));
-    cluster.run(SECOND);
-    assert_eq!(users(&cluster, NEW), 3);
-}

@@ -47,18 +47,18 @@ pub(super) fn client_config() -> Config {
     Config { acl: acl("agent"), ..client(ME) }
 }
 
-/// Starts a server that supports `protocol`, creates the tokens, and starts a client agent. `change` modifies the
+/// Starts a server, creates the tokens, and starts a client agent. `change` modifies the
 /// client agent's configuration.
-pub(super) fn start_cluster(protocol: Protocol, change: impl FnOnce(&mut Config)) -> Cluster {
-    start_with_servers(1, protocol, change)
+pub(super) fn start_cluster(change: impl FnOnce(&mut Config)) -> Cluster {
+    start_with_servers(1, change)
 }
 
 /// Starts a cluster like [`start_cluster`], with any number of servers.
-pub(super) fn start_with_servers(servers: u64, protocol: Protocol, change: impl FnOnce(&mut Config)) -> Cluster {
+pub(super) fn start_with_servers(servers: u64, change: impl FnOnce(&mut Config)) -> Cluster {
     let mut cluster = Cluster::new(1);
     let acl = Acl { master_token: Some(ROOT.to_owned()), ..acl(ROOT) };
     for config in initial_servers(servers) {
-        cluster.start(Config { acl: acl.clone(), protocol, ..config });
+        cluster.start(Config { acl: acl.clone(), ..config });
     }
     for server in 2..=servers {
         cluster.join(server, 1);

@@ -10,8 +10,8 @@ use super::guarded::{ME, NODE, ROOT, checked, in_catalog, register, start_client
 use crate::support::{DONE, run_inspected, warnings};
 
 /// Replaces a machine that has the service `web` with one that has `pay`. `id` is the number of the newcomer's ID.
-fn replaced(protocol: Protocol, agent_token: &str, id: u64) -> Cluster {
-    let mut cluster = start_cluster(protocol, |_| {});
+fn replaced(agent_token: &str, id: u64) -> Cluster {
+    let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
 
     cluster.wipe(ME);
@@ -27,7 +27,7 @@ fn replaced(protocol: Protocol, agent_token: &str, id: u64) -> Cluster {
 #[test]
 fn status_names_an_agent_until_its_hidden_services_are_gone() {
     for id in [8, ME] {
-        let mut cluster = replaced(Protocol::NEWEST, "node", id);
+        let mut cluster = replaced("node", id);
         let warning = warnings(&cluster, 1).remove(0);
         assert_eq!((warning.level, warning.kind), (Level::Warning, Kind::HiddenServices));
         assert_eq!(warning.nodes, [NODE]);
@@ -41,12 +41,7 @@ fn status_names_an_agent_until_its_hidden_services_are_gone() {
 
 #[test]
 fn agent_with_a_node_identity_removes_the_services_without_a_warning() {
-    let cluster = replaced(Protocol::NEWEST, "agent", 8);
+    let cluster = replaced("agent", 8);
     assert_eq!(in_catalog(&cluster), ["pay"]);
     assert_eq!(warnings(&cluster, 1), []);
-}
-
-#[test]
-fn older_server_is_not_asked() {
-    assert_eq!(warnings(&replaced(Protocol::V12, "node", 8), 1), []);
 }

@@ -14,7 +14,7 @@ use crate::support::{DONE, SECOND};
 /// Returns a cluster whose client agent has three registrations: a failing instance `i7` of the service `pay`, a
 /// failing node check `disk`, and the service `web`.
 fn shared_agent() -> Cluster {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "pay", register(checked("i7", "pay"))), DONE);
     assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
     assert_eq!(cluster.ask_as(ME, ROOT, Request::RegisterCheck(Box::new(ttl("disk", 3_600)))), DONE);
@@ -93,7 +93,7 @@ fn node_token_does_not_move_the_check_of_a_service_to_the_node() {
 
 #[test]
 fn unreadable_and_absent_objects_get_the_same_answers() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     let answers = |cluster: &mut Cluster, id: &str| {
         let (check, id) = (format!("service:{id}"), id.to_owned());
         let requests = [
@@ -165,7 +165,7 @@ fn scripts_over_the_api_follow_the_settings() {
         (ApiScripts::Allowed, [true; 3]),
         (ApiScripts::Refused, [false; 3]),
     ] {
-        let mut cluster = start_cluster(Protocol::NEWEST, |config| {
+        let mut cluster = start_cluster(|config| {
             config.local.api_scripts = policy;
             config.local.definitions.checks.push(CheckDefinition { id: "file".into(), ..script() });
         });
@@ -180,7 +180,7 @@ fn scripts_over_the_api_follow_the_settings() {
 
 #[test]
 fn persisted_scripts_obey_stricter_settings_after_a_restart() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.api_scripts = ApiScripts::Allowed);
+    let mut cluster = start_cluster(|config| config.local.api_scripts = ApiScripts::Allowed);
     for token in ["operator", "web"] {
         let [request, ..] =
             ways_to_register(&CheckDefinition { id: token.into(), args: vec![token.into()], ..script() });
@@ -205,7 +205,7 @@ fn persisted_scripts_obey_stricter_settings_after_a_restart() {
 
 #[test]
 fn registered_scripts_obey_a_reload() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.api_scripts = ApiScripts::Allowed);
+    let mut cluster = start_cluster(|config| config.local.api_scripts = ApiScripts::Allowed);
     for token in ["operator", "web"] {
         let [request, ..] =
             ways_to_register(&CheckDefinition { id: token.into(), args: vec![token.into()], ..script() });

@@ -16,7 +16,7 @@ fn register_check(service: &str) -> Request {
 
 /// Starts a cluster whose client agent has the services `a` and `b`, and a check of `a`.
 fn with_two_services() -> Cluster {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     for request in [register(service("a", "web")), register(service("b", "web")), register_check("a")] {
         assert_eq!(cluster.ask_as(ME, "web", request), DONE);
     }

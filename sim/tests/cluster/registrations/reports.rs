@@ -23,8 +23,8 @@ fn stored(cluster: &Cluster) -> Check {
 }
 
 /// Returns a cluster with a passing service whose token has just been deleted.
-fn with_deleted_token(protocol: Protocol, agent_token: &str) -> Cluster {
-    let mut cluster = start_cluster(protocol, |config| config.acl.agent_token = Some(agent_token.into()));
+fn with_deleted_token(agent_token: &str) -> Cluster {
+    let mut cluster = start_cluster(|config| config.acl.agent_token = Some(agent_token.into()));
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
     update(&mut cluster, PASSING);
     cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "web".into() }).unwrap();
@@ -35,7 +35,7 @@ fn with_deleted_token(protocol: Protocol, agent_token: &str) -> Cluster {
 fn results_arrive_and_the_refusal_stays_visible_until_a_new_token() {
     // The second token cannot read the service.
     for agent_token in ["agent", "node"] {
-        let mut cluster = with_deleted_token(Protocol::NEWEST, agent_token);
+        let mut cluster = with_deleted_token(agent_token);
         for status in [CRITICAL, PASSING, WARNING] {
             update(&mut cluster, status);
             assert_eq!(stored(&cluster).status, status);
@@ -54,7 +54,7 @@ fn results_arrive_and_the_refusal_stays_visible_until_a_new_token() {
 #[test]
 fn refused_service_is_deregistered_although_the_agent_cannot_read_it() {
     for restarts in [false, true] {
-        let mut cluster = with_deleted_token(Protocol::NEWEST, "node");
+        let mut cluster = with_deleted_token("node");
         update(&mut cluster, WARNING);
         if restarts {
             cluster.restart(ME);
@@ -69,7 +69,7 @@ fn refused_service_is_deregistered_although_the_agent_cannot_read_it() {
 
 #[test]
 fn follower_relays_a_report_to_the_leader() {
-    let mut cluster = start_with_servers(3, Protocol::NEWEST, |_| {});
+    let mut cluster = start_with_servers(3, |_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
     update(&mut cluster, PASSING);
     cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "web".into() }).unwrap();
@@ -81,19 +81,17 @@ fn follower_relays_a_report_to_the_leader() {
 }
 
 #[test]
-fn report_needs_protocol_13_and_write_access_to_the_node() {
-    for (protocol, agent_token) in [(Protocol::V12, "agent"), (Protocol::NEWEST, "reader")] {
-        let mut cluster = with_deleted_token(protocol, agent_token);
-        update(&mut cluster, CRITICAL);
-        cluster.run(SECOND * 5);
-        assert_eq!(stored(&cluster).status, PASSING);
-        assert!(cluster.agent(ME).local().sync_failure().is_some());
-    }
+fn report_needs_write_access_to_the_node() {
+    let mut cluster = with_deleted_token("reader");
+    update(&mut cluster, CRITICAL);
+    cluster.run(SECOND * 5);
+    assert_eq!(stored(&cluster).status, PASSING);
+    assert!(cluster.agent(ME).local().sync_failure().is_some());
 }
 
 #[test]
 fn report_creates_and_redefines_nothing() {
-    let mut cluster = with_deleted_token(Protocol::NEWEST, ROOT);
+    let mut cluster = with_deleted_token(ROOT);
     let checks = [CHECK, "new"].map(|id| CheckDefinition { id: id.into(), notes: "new".into(), ..ttl("", 3_600) });
     // The client agent still has the token in its cache.
     let changed = ServiceDefinition { port: 1, checks: checks.into(), ..checked("", "web") };
@@ -110,7 +108,7 @@ fn report_creates_and_redefines_nothing() {
 
 #[test]
 fn client_with_the_agents_token_cannot_report() {
-    let mut cluster = with_deleted_token(Protocol::NEWEST, "agent");
+    let mut cluster = with_deleted_token("agent");
     let node = Node::clone(cluster.agent(1).store().node(NODE).unwrap());
     let checks = vec![Check { status: CRITICAL.into(), ..stored(&cluster) }];
     let request = catalog::Request::RegisterKeepingNode(Box::new(Registration { node, service: None, checks }));
@@ -121,7 +119,7 @@ fn client_with_the_agents_token_cannot_report() {
 
 #[test]
 fn report_leaves_another_services_check_with_the_same_id_alone() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("node".into()));
+    let mut cluster = start_cluster(|config| config.acl.agent_token = Some("node".into()));
     let foreign = Registration {
         node: Node::clone(cluster.agent(1).store().node(NODE).unwrap()),
         service: Some(Service { id: "web".into(), name: "pay".into(), ..Service::default() }),

@@ -30,7 +30,7 @@ fn finish_run(cluster: &mut Cluster, finding: CheckResult) {
 
 /// Starts a cluster whose client agent has a passing TCP check.
 fn with_healthy_service(token: &str) -> Cluster {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some(token.into()));
+    let mut cluster = start_cluster(|config| config.acl.agent_token = Some(token.into()));
     let check = CheckDefinition {
         tcp: "h:1".into(),
         interval: SECOND * 10,

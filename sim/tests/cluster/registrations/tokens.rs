@@ -12,8 +12,6 @@ use super::guarded::{ME, NODE, ROOT, checked, in_catalog, register, start_client
 use super::service;
 use crate::support::{ClusterExt as _, DONE, SECOND, run_inspected, warnings};
 
-const PROTOCOLS: [Protocol; 3] = [Protocol::V7, Protocol::V8, Protocol::NEWEST];
-
 fn failure(cluster: &Cluster) -> String {
     cluster.agent(ME).local().sync_failure().as_deref().unwrap_or_default().to_owned()
 }
@@ -29,22 +27,20 @@ fn deregister(id: &str) -> Request {
 
 #[test]
 fn services_survive_a_restart_that_changes_the_node() {
-    for protocol in PROTOCOLS {
-        let mut cluster = start_cluster(protocol, |_| {});
-        assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
-        cluster.power_off(ME);
-        let node = Deregistration { node: NODE.into(), ..Deregistration::default() };
-        assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Deregister(node)), DONE);
-        start_client(&mut cluster, |config| {
-            config.local.node_meta.insert("rack".into(), "4".into());
-            config.local.definitions.services.push(checked("", "pay"));
-            config.local.definitions.services[0].token = "pay".into();
-        });
-        assert_eq!(in_catalog(&cluster), ["pay", "web"], "{protocol}");
-        let store = cluster.agent(1).store();
-        assert!(store.check(NODE, "service:web").is_some() && store.node(NODE).unwrap().meta.contains_key("rack"));
-        assert!(cluster.agent(ME).local().is_in_sync());
-    }
+    let mut cluster = start_cluster(|_| {});
+    assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
+    cluster.power_off(ME);
+    let node = Deregistration { node: NODE.into(), ..Deregistration::default() };
+    assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Deregister(node)), DONE);
+    start_client(&mut cluster, |config| {
+        config.local.node_meta.insert("rack".into(), "4".into());
+        config.local.definitions.services.push(checked("", "pay"));
+        config.local.definitions.services[0].token = "pay".into();
+    });
+    assert_eq!(in_catalog(&cluster), ["pay", "web"]);
+    let store = cluster.agent(1).store();
+    assert!(store.check(NODE, "service:web").is_some() && store.node(NODE).unwrap().meta.contains_key("rack"));
+    assert!(cluster.agent(ME).local().is_in_sync());
 }
 
 #[test]
@@ -54,31 +50,29 @@ fn write_after_an_operator_removed_or_changed_the_node_succeeds_within_seconds()
         catalog::Request::Deregister(Deregistration { node: NODE.into(), ..Deregistration::default() }),
         catalog::Request::Register(Box::new(Registration { node, ..Registration::default() })),
     ];
-    for (protocol, change) in PROTOCOLS.into_iter().flat_map(|protocol| changes.clone().map(|it| (protocol, it))) {
-        let mut cluster = start_cluster(protocol, |_| {});
+    for change in changes {
+        let mut cluster = start_cluster(|_| {});
         assert_eq!(cluster.ask_as(1, ROOT, change), DONE);
         assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
         cluster.run(SECOND * 3);
-        assert_eq!((in_catalog(&cluster), failure(&cluster)), (vec!["web".to_owned()], String::new()), "{protocol}");
+        assert_eq!((in_catalog(&cluster), failure(&cluster)), (vec!["web".to_owned()], String::new()));
     }
 }
 
 #[test]
 fn service_is_written_although_the_node_is_refused() {
-    for protocol in PROTOCOLS {
-        let mut cluster = start_cluster(protocol, |config| config.acl.agent_token = Some("reader".into()));
-        assert_eq!(cluster.ask_as(ME, "pay", register(checked("", "pay"))), DONE);
-        cluster.run(SECOND * 3);
-        assert_eq!(in_catalog(&cluster), ["pay"], "{protocol}");
-        assert!(failure(&cluster).contains("the node") && !cluster.agent(ME).local().is_in_sync());
-        set_token(&mut cluster, AgentToken::Agent, "agent");
-        assert!(failure(&cluster).is_empty() && cluster.agent(ME).local().is_in_sync());
-    }
+    let mut cluster = start_cluster(|config| config.acl.agent_token = Some("reader".into()));
+    assert_eq!(cluster.ask_as(ME, "pay", register(checked("", "pay"))), DONE);
+    cluster.run(SECOND * 3);
+    assert_eq!(in_catalog(&cluster), ["pay"]);
+    assert!(failure(&cluster).contains("the node") && !cluster.agent(ME).local().is_in_sync());
+    set_token(&mut cluster, AgentToken::Agent, "agent");
+    assert!(failure(&cluster).is_empty() && cluster.agent(ME).local().is_in_sync());
 }
 
 #[test]
 fn deregistration_succeeds_after_the_service_token_is_deleted() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
     cluster.run(SECOND);
     cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "web".into() }).unwrap();
@@ -89,7 +83,7 @@ fn deregistration_succeeds_after_the_service_token_is_deleted() {
 
 #[test]
 fn deregistration_without_an_agent_token_uses_the_service_token() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = None);
+    let mut cluster = start_cluster(|config| config.acl.agent_token = None);
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
     cluster.run(SECOND);
     assert_eq!(in_catalog(&cluster), ["web"]);
@@ -100,7 +94,7 @@ fn deregistration_without_an_agent_token_uses_the_service_token() {
 
 #[test]
 fn row_of_another_owner_is_removed_with_the_agents_token() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     let node = Node::clone(cluster.agent(1).store().node(NODE).unwrap());
     let service = Some(Service { id: "ONE".into(), name: "pay".into(), ..Service::default() });
     let stray = Registration { node, service, checks: Vec::new() };
@@ -113,7 +107,7 @@ fn row_of_another_owner_is_removed_with_the_agents_token() {
 
 #[test]
 fn node_check_that_names_the_service_is_replaced_by_the_services_check() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     let node = Node::clone(cluster.agent(1).store().node(NODE).unwrap());
     let check = Check { id: "service:one".into(), name: "x".into(), service_name: "web".into(), ..Check::default() };
     let stray = Registration { node, service: None, checks: vec![check] };
@@ -131,7 +125,7 @@ fn denied_service_is_out_of_sync_until_the_config_file_token_is_set() {
         config.acl.persists_tokens = true;
         config.local.definitions.services.push(service("", "web"));
     };
-    let mut cluster = start_cluster(Protocol::NEWEST, configure);
+    let mut cluster = start_cluster(configure);
     let index = cluster.last_index();
     for _ in 0..300 {
         assert!(failure(&cluster).contains("service 'web'") && !cluster.agent(ME).local().is_in_sync());
@@ -151,13 +145,13 @@ fn denied_service_is_out_of_sync_until_the_config_file_token_is_set() {
 
 #[test]
 fn unknown_agent_token_is_reported_as_the_sync_failure() {
-    let cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("mistyped".into()));
+    let cluster = start_cluster(|config| config.acl.agent_token = Some("mistyped".into()));
     assert_eq!(failure(&cluster), "the servers refused this agent's request to read the catalog: ACL not found");
 }
 
 #[test]
 fn servers_name_a_refused_client_agent_until_its_token_works() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("mistyped".into()));
+    let mut cluster = start_cluster(|config| config.acl.agent_token = Some("mistyped".into()));
     let is_named = |cluster: &Cluster| warnings(cluster, 1).iter().any(|it| it.nodes.iter().any(|node| node == NODE));
     run_inspected(&mut cluster, 2);
     assert!(!is_named(&cluster));
@@ -171,7 +165,7 @@ fn servers_name_a_refused_client_agent_until_its_token_works() {
 
 #[test]
 fn client_cannot_delete_a_foreign_row_by_reusing_its_id() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("node".into()));
+    let mut cluster = start_cluster(|config| config.acl.agent_token = Some("node".into()));
     let node = Node::clone(cluster.agent(1).store().node(NODE).unwrap());
     let foreign = Some(Service { id: "one".into(), name: "pay".into(), ..Service::default() });
     let foreign = Registration { node, service: foreign, checks: Vec::new() };
@@ -188,7 +182,7 @@ fn client_cannot_delete_a_foreign_row_by_reusing_its_id() {
 
 #[test]
 fn deregistration_after_a_denied_update_syncs_within_seconds() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
     cluster.run(SECOND);
     cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "web".into() }).unwrap();

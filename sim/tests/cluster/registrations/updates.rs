@@ -42,7 +42,7 @@ fn retag(cluster: &mut Cluster, tag: &str) {
 
 #[test]
 fn update_needs_write_access_and_reveals_no_hidden_service() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     let while_absent = add_tag(&mut cluster, "web", "i7", "a");
     assert_eq!(cluster.ask_as(ME, "pay", register(checked("i7", "pay"))), DONE);
     assert_eq!(add_tag(&mut cluster, "web", "i7", "a"), while_absent);
@@ -60,7 +60,7 @@ fn update_needs_write_access_and_reveals_no_hidden_service() {
 
 #[test]
 fn service_keeps_its_token_when_that_of_an_update_is_deleted() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
     assert_eq!(add_tag(&mut cluster, "operator", "web", "a"), DONE);
     cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "operator".into() }).unwrap();
@@ -73,7 +73,7 @@ fn service_keeps_its_token_when_that_of_an_update_is_deleted() {
 
 #[test]
 fn update_is_published_after_the_services_token_was_deleted() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "operator", register(checked("web", "web"))), DONE);
     cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "operator".into() }).unwrap();
     for (tag, expected) in [("a", &["a"][..]), ("b", &["a", "b"])] {
@@ -85,7 +85,7 @@ fn update_is_published_after_the_services_token_was_deleted() {
 
 #[test]
 fn servers_judge_the_callers_token_if_the_agent_enforces_no_rules() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.enforced.version_8 = false);
+    let mut cluster = start_cluster(|config| config.acl.enforced.version_8 = false);
     assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
     assert_eq!(add_tag(&mut cluster, "pay", "web", "a"), DONE);
     cluster.run(SECOND * 5);
@@ -94,7 +94,7 @@ fn servers_judge_the_callers_token_if_the_agent_enforces_no_rules() {
 
 #[test]
 fn invalid_update_changes_nothing() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(service("", "web"))), DONE);
     let before = cluster.agent(ME).local().service("web").cloned();
     let mistakes: [Edit; 5] = [
@@ -121,7 +121,7 @@ fn invalid_update_changes_nothing() {
 fn reload_and_restart_restore_a_service_from_a_file() {
     let web = ServiceDefinition { token: "web".into(), tags: Some(vec!["file".into()]), ..checked("web", "web") };
     let definitions = Definitions { services: vec![web], checks: Vec::new() };
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.definitions = definitions.clone());
+    let mut cluster = start_cluster(|config| config.local.definitions = definitions.clone());
     let reload = |cluster: &mut Cluster, definitions| {
         assert_eq!(cluster.ask(ME, Request::Redefine(Box::new(definitions))), DONE);
     };
@@ -145,7 +145,7 @@ fn reload_and_restart_restore_a_service_from_a_file() {
 
 #[test]
 fn tag_override_loses_neither_the_catalogs_tags_nor_unpublished_ones() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     let web = ServiceDefinition { enable_tag_override: true, ..service("", "web") };
     assert_eq!(cluster.ask_as(ME, "web", register(web)), DONE);
 
@@ -174,7 +174,7 @@ fn single_tags_change_the_catalogs_current_tags_and_survive_a_reload() {
     let tagged = ServiceDefinition { tags: Some(vec!["file".into()]), ..service("web", "web") };
     let web = ServiceDefinition { token: "web".into(), enable_tag_override: true, ..tagged };
     let definitions = Definitions { services: vec![web], checks: Vec::new() };
-    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.definitions = definitions.clone());
+    let mut cluster = start_cluster(|config| config.local.definitions = definitions.clone());
     cluster.run(SECOND * 5);
 
     let steps: [(Edit, &[&str]); 5] = [

@@ -30,7 +30,7 @@ fn status(cluster: &Cluster, check: &str) -> Option<String> {
 
 #[test]
 fn acknowledged_changes_are_in_the_catalog() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     cluster.set_latency(QUICK / 4..QUICK / 2);
     assert!(time(&mut cluster, register(checked("", "web"))) < MAX_WAIT);
     assert_eq!(in_catalog(&cluster), ["web"]);
@@ -50,7 +50,7 @@ fn acknowledged_changes_are_in_the_catalog() {
 
 #[test]
 fn each_outage_delays_only_the_first_real_change() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     time(&mut cluster, register(checked("", "web")));
     for _ in 0..2 {
         cluster.pause(1, SECOND * 2);
@@ -68,7 +68,7 @@ fn each_outage_delays_only_the_first_real_change() {
 
 #[test]
 fn refused_change_succeeds_and_suspends_waiting() {
-    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let mut cluster = start_cluster(|_| {});
     let mut service = checked("", "web");
     service.token = "pay".into();
     assert!(time(&mut cluster, register(service)) < QUICK);

@@ -100,22 +100,6 @@ fn leader_that_restarted_deaf_hands_over() {
 }
 
 #[test]
-fn deaf_leader_hands_over_to_an_older_server_once() {
-    let mut cluster = servers_with(1, 3, |config| {
-        if config.id != peer_id(1) {
-            config.protocol = Protocol::V12;
-        }
-    });
-    cluster.ask(1, operator::Request::TransferLeader { to: Some(peer_id(1)) }).unwrap();
-    cluster.run(SECOND);
-    let before = term(&cluster);
-
-    (1..=3).for_each(|host| cluster.drop_gossip(host));
-    cluster.run(SECOND * 45);
-    assert_eq!(term(&cluster), before + 1);
-}
-
-#[test]
 fn client_agent_behind_a_firewall_is_named_and_not_ready() {
     let mut cluster = three_servers(1);
     cluster.start(client(HEALTHY));

@@ -364,8 +364,8 @@ fn pledge_survives_an_outdated_proposal() {
         address: address(1),
         cluster: lictor_core::wire::cluster_tag("dc1"),
         body: Body::Bootstrap(BootstrapMessage::Proposed { number: 77, configuration: Configuration::new(members) }),
-        knows: lictor_core::protocol::Protocol::default(),
-        reads: lictor_core::protocol::Protocol::default(),
+        knows: lictor_core::protocol::Protocol::NEWEST,
+        reads: lictor_core::protocol::Protocol::NEWEST,
     };
     cluster.input(2, Input::Message(late));
     for _ in 0..30 {

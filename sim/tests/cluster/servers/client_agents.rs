@@ -165,8 +165,8 @@ fn client_agent_takes_no_part_in_raft() {
         address: address(1),
         cluster: lictor_core::wire::cluster_tag("dc1"),
         body: lictor_core::rpc::Body::Raft(lictor_core::raft::Message { term: Term(90), kind }),
-        knows: lictor_core::protocol::Protocol::default(),
-        reads: lictor_core::protocol::Protocol::default(),
+        knows: lictor_core::protocol::Protocol::NEWEST,
+        reads: lictor_core::protocol::Protocol::NEWEST,
     };
     let last = Position { index: Index(9), term: Term(9) };
     for kind in [

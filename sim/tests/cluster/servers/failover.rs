@@ -142,33 +142,6 @@ fn reads_and_waiting_queries_leave_an_outdated_server() {
 }
 
 #[test]
-fn reads_leave_a_lagging_server_that_cannot_report_its_staleness() {
-    let mut cluster = Cluster::servers_with(2, 3, |config| {
-        config.protocol = Protocol::V10;
-        config.wal.segment_bytes = 64 << 10;
-        config.wal.first_quantum = 16 << 10;
-        config.wal.min_quantum = 4 << 10;
-        config.wal.emergency_bytes = 2 << 10;
-    });
-    cluster.start(client(ME));
-    cluster.join(ME, 1);
-    cluster.run(SECOND * 5);
-    let server = chosen_server(&mut cluster);
-
-    // The values exceed the preallocated part of the log. A leader with a full disk hands over.
-    cluster.fill_disk(server, true);
-    for _ in 0..4 {
-        let _ = cluster.put_at(others(server)[0], "filler", "x".repeat(64 << 10).leak());
-        cluster.run(SECOND * 2);
-    }
-    assert_eq!(cluster.put_at(others(server)[0], "k", "2"), DONE);
-    cluster.run(SECOND * 3);
-
-    assert_eq!(value(&cluster.ask(server, get("k", Consistency::Stale))), None);
-    assert_eq!(value(&cluster.ask(ME, get("k", Consistency::Stale))).as_deref(), Some("2"));
-}
-
-#[test]
 fn large_reply_crosses_a_slow_link_once_and_can_be_cancelled() {
     let mut cluster = with_client(1);
     (0..8).for_each(|n| cluster.put(&format!("big/{n}"), &"x".repeat(256 << 10)).unwrap());

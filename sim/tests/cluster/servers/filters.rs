@@ -7,9 +7,7 @@ use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
-use super::guarded::{
-    CLIENT, READ_ALL, ROOT, blocking, guarded, guarded_at, health_of, instance, nodes_in, register, set_token,
-};
+use super::guarded::{CLIENT, READ_ALL, ROOT, blocking, guarded, health_of, instance, nodes_in, register, set_token};
 use crate::support::SECOND;
 
 /// Returns a request for the instances of `db` whose node name starts with `x`.
@@ -122,26 +120,24 @@ fn filtered_service_list_follows_the_instances_that_the_token_can_read() {
 
 #[test]
 fn filtered_service_list_needs_node_read_only_for_fields_that_the_plain_list_hides() {
-    for protocol in [Protocol::V11, Protocol::NEWEST] {
-        let mut cluster = guarded_at(protocol, 1, DownPolicy::ExtendCache);
-        set_token(&mut cluster, "t", r#"service "web" { policy = "read" }"#);
-        register_on_port(&mut cluster, "x1", "web", 80);
-        register_on_port(&mut cluster, "x1", "db", 80);
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    set_token(&mut cluster, "t", r#"service "web" { policy = "read" }"#);
+    register_on_port(&mut cluster, "x1", "web", 80);
+    register_on_port(&mut cluster, "x1", "db", 80);
 
-        let cases = [
-            ("ServiceName != consul", true),
-            (r#"not (prod in ServiceTags) and ServiceKind == "" and ServiceName != consul"#, true),
-            ("ServicePort == 80", false),
-            ("ServiceMeta is empty", false),
-            ("ServiceName == web or Node == x1", false),
-        ];
-        for (at, (expression, is_shown)) in [1, CLIENT].into_iter().flat_map(|at| cases.map(|case| (at, case))) {
-            let mut criteria = Criteria::default();
-            expression.clone_into(&mut criteria.expression);
-            let request = catalog::Request::Services { node_meta: [].into(), read: ReadOptions::default() };
-            let (names, _) = names_in(&cluster.ask_as(at, "t", refined::Request::new(request).with_filter(criteria)));
-            assert_eq!(names, if is_shown { &["web"][..] } else { &[] }, "{expression} at {at} in {protocol}");
-        }
+    let cases = [
+        ("ServiceName != consul", true),
+        (r#"not (prod in ServiceTags) and ServiceKind == "" and ServiceName != consul"#, true),
+        ("ServicePort == 80", false),
+        ("ServiceMeta is empty", false),
+        ("ServiceName == web or Node == x1", false),
+    ];
+    for (at, (expression, is_shown)) in [1, CLIENT].into_iter().flat_map(|at| cases.map(|case| (at, case))) {
+        let mut criteria = Criteria::default();
+        expression.clone_into(&mut criteria.expression);
+        let request = catalog::Request::Services { node_meta: [].into(), read: ReadOptions::default() };
+        let (names, _) = names_in(&cluster.ask_as(at, "t", refined::Request::new(request).with_filter(criteria)));
+        assert_eq!(names, if is_shown { &["web"][..] } else { &[] }, "{expression} at {at}");
     }
 }
 

@@ -23,16 +23,11 @@ pub(super) const READ_ALL: &str = r#"service "" { policy = "read" } node "" { po
 
 /// Starts three servers and one client agent. All of them have ACLs enabled, with the default policy `deny`.
 pub(super) fn guarded(seed: u64, when_down: DownPolicy) -> Cluster {
-    guarded_at(Protocol::NEWEST, seed, when_down)
+    guarded_servers(3, seed, when_down)
 }
 
-/// Starts the cluster of [`guarded`] with agents that support no later protocol than `protocol`.
-pub(super) fn guarded_at(protocol: Protocol, seed: u64, when_down: DownPolicy) -> Cluster {
-    guarded_servers(3, protocol, seed, when_down)
-}
-
-/// Starts the cluster of [`guarded_at`] with `count` servers.
-pub(super) fn guarded_servers(count: u32, protocol: Protocol, seed: u64, when_down: DownPolicy) -> Cluster {
+/// Starts the cluster of [`guarded`] with `count` servers.
+pub(super) fn guarded_servers(count: u32, seed: u64, when_down: DownPolicy) -> Cluster {
     let acl = config::Acl {
         datacenter: Some("dc1".to_owned()),
         by_default: DefaultPolicy::Deny,
@@ -45,11 +40,8 @@ pub(super) fn guarded_servers(count: u32, protocol: Protocol, seed: u64, when_do
         ttl: Some(TTL),
         ..config::Acl::default()
     };
-    let mut cluster = servers_with(seed, count, |config| {
-        config.acl = acl.clone();
-        config.protocol = protocol;
-    });
-    cluster.start(config::Config { acl, protocol, ..client(CLIENT) });
+    let mut cluster = servers_with(seed, count, |config| config.acl = acl.clone());
+    cluster.start(config::Config { acl, ..client(CLIENT) });
     cluster.join(CLIENT, 1);
     cluster.run(SECOND * 2);
     cluster

@@ -88,36 +88,3 @@ fn agents_keep_working_while_every_request_is_rejected() {
     assert!(matches!(renewed, Ok(Response::Renewed(_))), "{renewed:?}");
     cluster.wait_for("the session expires", SECOND * 30, |cluster| !cluster.leading_agent().store().session_exists(id));
 }
-
-#[test]
-fn older_client_agent_gets_a_retryable_error() {
-    let mut cluster = three_servers(4);
-    cluster.start(Config { protocol: Protocol::V9, ..client(CLIENT) });
-    cluster.join(CLIENT, 1);
-    cluster.run(SECOND * 2);
-    set_rates(&mut cluster, &[1, 2, 3], admit_nothing);
-    assert_eq!(exceeded(&cluster.ask(CLIENT, put("k", "v"))), Some(Busy::UncommittedBytes));
-    assert_eq!(exceeded(&cluster.ask(CLIENT, get("k", Consistency::Stale))), Some(Busy::OpenCalls));
-}
-
-#[test]
-fn get_or_empty_enters_the_log_only_after_the_upgrade() {
-    let op = |verb| {
-        Op::from(KvOp { verb, key: "k".into(), value: "".into(), flags: 0, index: Index(0), session: String::new() })
-    };
-    let request = |ops| txn::Request { ops, read: ReadOptions::default() };
-    let mixed = || request(vec![op(Verb::GetOrEmpty), op(Verb::Set)]);
-    let mut cluster = servers_with(5, 3, |config| config.protocol = Protocol::V9);
-    for host in [1, 2] {
-        cluster.start(expecting_server(host, 3));
-        cluster.run(SECOND * 5);
-    }
-    assert!(matches!(cluster.ask(1, mixed()), Err(Error::NotYet { .. })));
-    // The operation limit does not depend on the protocol version, so the older server applies the entry.
-    assert!(
-        matches!(cluster.ask(1, request(vec![op(Verb::Set); 128])), Ok(Response::Txn(done)) if done.results.len() == 128)
-    );
-    cluster.start(expecting_server(3, 3));
-    cluster.run(SECOND * 8);
-    assert!(matches!(cluster.ask(1, mixed()), Ok(Response::Txn(done)) if done.results.len() == 2));
-}

@@ -16,6 +16,7 @@ mod exec;
 mod expiry;
 mod failover;
 mod filters;
+mod floor;
 mod former_owners;
 mod full_disks;
 mod gone_members;

@@ -7,15 +7,13 @@ use lictor_core::protocol::Protocol;
 use lictor_sim::cluster::address;
 use lictor_tests::sweep;
 
-use super::guarded::{CLIENT, ROOT, guarded, guarded_at};
+use super::guarded::{CLIENT, ROOT, guarded};
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers};
 
-/// Before protocol 11, a write has no ID, so the agent cannot repeat one that it has sent with an outdated term.
 #[test]
 fn first_write_after_a_restart_of_the_leader_succeeds() {
-    let runs = (0..sweep(2, 6)).flat_map(|seed| [(Protocol::V10, seed), (Protocol::NEWEST, seed)]);
-    for (protocol, seed) in runs {
-        let mut cluster = guarded_at(protocol, seed, DownPolicy::ExtendCache);
+    for seed in 0..sweep(2, 6) {
+        let mut cluster = guarded(seed, DownPolicy::ExtendCache);
         assert_eq!(cluster.ask_as(CLIENT, ROOT, put("k", "1")), DONE);
         let leader = cluster.leader().unwrap();
         cluster.power_off(leader);
@@ -25,7 +23,7 @@ fn first_write_after_a_restart_of_the_leader_succeeds() {
             // The reply to a read does not tell the client agent that the term has changed.
             cluster.ask_as(CLIENT, ROOT, get("k", Consistency::Default)).unwrap();
         }
-        assert_eq!(cluster.ask_as(CLIENT, ROOT, put("k", "2")), DONE, "{protocol:?}, seed {seed}");
+        assert_eq!(cluster.ask_as(CLIENT, ROOT, put("k", "2")), DONE, "seed {seed}");
     }
 }
 

@@ -11,12 +11,11 @@ use lictor_tests::sweep;
 use crate::quiet::{client, expecting_server, servers_with, three_servers};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
-/// Starts and joins servers with these values of `bootstrap_expect`. The server `old` runs the previous release.
-fn expecting(values: &[u32], old: Option<u64>) -> Cluster {
+/// Starts and joins servers with these values of `bootstrap_expect`.
+fn expecting(values: &[u32]) -> Cluster {
     let mut cluster = Cluster::new(1);
     for (n, value) in (1..).zip(values) {
-        let protocol = if old == Some(n) { Protocol::V12 } else { Protocol::NEWEST };
-        cluster.start(Config { protocol, ..expecting_server(n, *value) });
+        cluster.start(expecting_server(n, *value));
     }
     (2..=values.len() as u64).for_each(|n| cluster.join(n, 1));
     cluster.run(SECOND * 12);
@@ -54,20 +53,13 @@ fn is_removed(cluster: &Cluster) -> bool {
 #[test]
 fn one_value_is_enough_for_a_full_count() {
     for (values, clusters) in [([3, 0, 0], 1), ([0, 0, 3], 1), ([0, 4, 0], 0), ([0, 0, 0], 0), ([3, 4, 0], 0)] {
-        assert_eq!(expecting(&values, None).clusters().len(), clusters, "{values:?}");
-    }
-}
-
-#[test]
-fn previous_release_needs_its_own_value_and_a_newer_proposer() {
-    for (values, clusters) in [([3, 3, 0], 1), ([3, 0, 0], 0), ([0, 3, 3], 0)] {
-        assert_eq!(expecting(&values, Some(1)).clusters().len(), clusters, "{values:?}");
+        assert_eq!(expecting(&values).clusters().len(), clusters, "{values:?}");
     }
 }
 
 #[test]
 fn new_servers_found_nothing_beside_a_passive_survivor() {
-    let mut cluster = expecting(&[3, 0, 0], None);
+    let mut cluster = expecting(&[3, 0, 0]);
     (1..=2).for_each(|n| cluster.power_off(n));
     cluster.run(SECOND * 30);
     for node in ["n1", "n2"] {
@@ -83,7 +75,7 @@ fn new_servers_found_nothing_beside_a_passive_survivor() {
 
 #[test]
 fn passive_leader_removes_spare_dead_voters() {
-    let mut cluster = expecting(&[3, 0, 0, 0, 0], None);
+    let mut cluster = expecting(&[3, 0, 0, 0, 0]);
     assert!(cluster.run_until(SECOND * 30, |cluster| cluster.members().0.len() == 5));
     (1..=2).for_each(|n| cluster.power_off(n));
     assert!(cluster.run_until(SECOND * 60, |cluster| cluster.leader().is_some() && cluster.members().0 == [3, 4, 5]));

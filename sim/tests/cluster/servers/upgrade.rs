@@ -1,5 +1,5 @@
 //! Tests agents of two releases in one cluster. An agent of the earlier release is simulated by limiting its protocol
-//! version.
+//! version. `floor.rs` has the agents that are too old.
 
 use bytes::Bytes;
 use lictor_core::api::catalog::Meta;
@@ -19,7 +19,7 @@ use crate::quiet::{client, expecting_server, servers_with, three_servers};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 fn earlier(mut config: Config) -> Config {
-    config.protocol = Protocol::V7;
+    config.protocol = Protocol::FLOOR;
     config
 }
 
@@ -32,65 +32,33 @@ fn active_versions(cluster: &Cluster) -> Vec<Protocol> {
     cluster.agents().map(|(_, agent)| agent.store().protocol()).collect()
 }
 
-/// Returns a request that needs protocol version 8.
-fn by_rack() -> Request {
-    let node_meta = Meta::from([("rack".to_owned(), "7".to_owned())]);
-    let service = Service { service: "web".to_owned(), node_meta, ..Service::default() };
-    Request::Create(Box::new(Query { service, ..Query::default() }))
-}
-
 #[test]
 fn upgrading_the_last_server_activates_the_new_version() {
-    let mut cluster = servers_with(1, 3, |config| config.protocol = Protocol::V7);
+    let mut cluster = servers_with(1, 3, |config| config.protocol = Protocol::FLOOR);
     for n in [1, 2] {
         upgrade(&mut cluster, n);
         cluster.run(SECOND * 5);
         assert_eq!(cluster.put_at(n, "k", "v"), DONE);
-        assert_eq!(active_versions(&cluster), [Protocol::V7; 3]);
+        assert_eq!(active_versions(&cluster), [Protocol::FLOOR; 3]);
     }
-    let behind = vec!["n3 supports only protocol version 7".to_owned()];
-    assert_eq!(cluster.ask(1, by_rack()), Err(Error::NotYet { behind }));
     upgrade(&mut cluster, 3);
     assert!(
         cluster.run_until(SECOND * 5, |cluster| active_versions(cluster) == [Protocol::NEWEST; 3]),
         "{:?}",
         active_versions(&cluster)
     );
-    let Ok(Response::QueryCreated(id)) = cluster.ask(2, by_rack()) else { panic!("it is not created") };
-    let read = Request::Get { id: id.to_string(), read: ReadOptions::default() };
-    let Ok(Response::Queries(read)) = cluster.ask(3, read) else { panic!("it is not read") };
-    assert_eq!(read.value[0].service.node_meta.len(), 1);
-}
-
-#[test]
-fn follower_uses_the_new_version_before_gossip_reports_the_leaders_upgrade() {
-    let mut tried = 0;
-    for seed in 0..5 {
-        let mut cluster = servers_with(seed, 3, |config| config.protocol = Protocol::V7);
-        upgrade(&mut cluster, 1);
-        cluster.run(SECOND * 5);
-        cluster.drop_gossip(1);
-        upgrade(&mut cluster, 2);
-        upgrade(&mut cluster, 3);
-        assert!(cluster.run_until(SECOND * 10, |cluster| active_versions(cluster) == [Protocol::NEWEST; 3]));
-        if cluster.leader() != Some(1) {
-            tried += 1;
-            let reply = cluster.ask(1, by_rack());
-            assert!(matches!(reply, Ok(Response::QueryCreated(_))), "seed {seed}: {reply:?}");
-        }
-    }
-    assert!(tried > 0, "the server without gossip won every election");
+    assert_eq!(cluster.put_at(2, "k", "w"), DONE);
 }
 
 #[test]
 fn missing_server_blocks_the_upgrade_until_it_is_removed() {
-    let mut cluster = servers_with(2, 3, |config| config.protocol = Protocol::V7);
+    let mut cluster = servers_with(2, 3, |config| config.protocol = Protocol::FLOOR);
     cluster.power_off(3);
     for n in [1, 2] {
         upgrade(&mut cluster, n);
         cluster.run(SECOND * 5);
     }
-    assert_eq!(active_versions(&cluster), [Protocol::V7; 2]);
+    assert_eq!(active_versions(&cluster), [Protocol::FLOOR; 2]);
     let remove =
         lictor_core::api::operator::Request::RemovePeer(lictor_core::api::operator::Peer::Id(peer_id(3).0.to_string()));
     assert_eq!(cluster.ask(1, remove), DONE);
@@ -103,7 +71,7 @@ fn missing_server_blocks_the_upgrade_until_it_is_removed() {
     cluster.restart(3);
     cluster.run(SECOND * 20);
     assert!(!cluster.members().0.contains(&3) && !cluster.members().1.contains(&3));
-    let too_old = ServerEvent::TooOld { name: "n3".into(), knows: Protocol::V7, needed: Protocol::NEWEST };
+    let too_old = ServerEvent::TooOld { name: "n3".into(), knows: Protocol::FLOOR, needed: Protocol::NEWEST };
     assert!(cluster.server_events().any(|(_, event)| *event == too_old));
     upgrade(&mut cluster, 3);
     assert!(
@@ -120,7 +88,8 @@ fn clients_of_a_new_cluster_never_see_the_earlier_version() {
         (1..=3).for_each(|n| cluster.start(expecting_server(n, 3)));
         cluster.join(2, 1);
         cluster.join(3, 1);
-        assert!(matches!(cluster.ask(1, by_rack()), Ok(Response::QueryCreated(_))));
+        assert_eq!(cluster.put_at(1, "k", "v"), DONE);
+        assert_eq!(cluster.leading_agent().store().protocol(), Protocol::NEWEST);
     }
 }
 
@@ -132,11 +101,6 @@ fn client_agent_of_the_earlier_release_keeps_working() {
     cluster.run(SECOND * 3);
     assert_eq!(active_versions(&cluster)[..3], [Protocol::NEWEST; 3]);
     assert_eq!(cluster.put_at(9, "k", "v"), DONE);
-    assert!(matches!(cluster.ask(1, by_rack()), Ok(Response::QueryCreated(_))));
-    let Ok(Response::Queries(read)) = cluster.ask(9, Request::List { read: ReadOptions::default() }) else {
-        panic!("an earlier agent gets what it knows");
-    };
-    assert!(read.value[0].service.node_meta.is_empty());
 }
 
 #[test]
@@ -156,19 +120,19 @@ fn restore_rejects_a_newer_archive_and_never_changes_the_active_version() {
             .find(Result::is_err)
             .unwrap_or(DONE)
     };
-    let mut cluster = servers_with(4, 3, |config| config.protocol = Protocol::V7);
+    let mut cluster = servers_with(4, 3, |config| config.protocol = Protocol::FLOOR);
     // The new release must reject the same archives as the earlier release.
     upgrade(&mut cluster, 1);
     cluster.run(SECOND * 5);
     let refused = restore(&mut cluster, image_of(Protocol::NEWEST));
     let newest = format!("protocol version {}", Protocol::NEWEST);
     assert!(matches!(&refused, Err(Error::MalformedImage(why)) if why.contains(&newest)), "{refused:?}");
-    assert_eq!(restore(&mut cluster, image_of(Protocol::V7)), DONE);
+    assert_eq!(restore(&mut cluster, image_of(Protocol::FLOOR)), DONE);
     for n in [2, 3] {
         upgrade(&mut cluster, n);
         cluster.run(SECOND * 5);
     }
     assert_eq!(active_versions(&cluster), [Protocol::NEWEST; 3]);
-    assert_eq!(restore(&mut cluster, image_of(Protocol::V7)), DONE);
+    assert_eq!(restore(&mut cluster, image_of(Protocol::FLOOR)), DONE);
     assert_eq!(active_versions(&cluster), [Protocol::NEWEST; 3]);
 }

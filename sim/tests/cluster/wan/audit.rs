@@ -175,18 +175,10 @@ fn decision_names_the_accessor_on_every_path() {
     }
 }
 
-/// Configures servers whose protocol has no attributions.
-fn without_attribution(config: &mut Config) {
-    replicating(config);
-    if config.server {
-        config.protocol = Protocol::V10;
-    }
-}
-
 #[test]
 fn lookup_of_the_accessor_is_not_rate_limited() {
     let mut audited = Audited::start_with(5, |config| {
-        without_attribution(config);
+        replicating(config);
         config.limits.rates.reads = Some(Rate::new(0.0, 0));
         config.limits.rates.client = Some(Rate::new(0.0, 0));
     });
@@ -199,7 +191,7 @@ fn lookup_of_the_accessor_is_not_rate_limited() {
 
 #[test]
 fn audit_record_names_a_local_token_of_another_datacenter() {
-    let mut audited = Audited::start_with(1, without_attribution);
+    let mut audited = Audited::start_with(1, replicating);
     let spec = json!({ "Local": true, "Policies": [{ "Name": "app" }] }).to_string();
     let token: Value = serde_json::from_slice(&audited.send(14, ROOT, "PUT acl/token", &spec).unwrap()).unwrap();
     let secret = token["SecretID"].as_str().unwrap();

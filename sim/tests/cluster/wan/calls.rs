@@ -189,8 +189,8 @@ fn call_from_another_datacenter_is_not_forwarded_again() {
             address: address(11),
             cluster: cluster_tag("dc2"),
             body,
-            knows: Protocol::default(),
-            reads: Protocol::default(),
+            knows: Protocol::NEWEST,
+            reads: Protocol::NEWEST,
         }
     };
     let dropped = |cluster: &Cluster| {

@@ -32,18 +32,6 @@ fn stream_follows_another_datacenter_and_its_cursor_is_valid_only_there() {
 }
 
 #[test]
-fn refusal_names_the_datacenter_that_needs_an_upgrade() {
-    let mut cluster = joined_datacenters(1, |config| {
-        if config.datacenter == "dc2" {
-            config.protocol = Protocol::V9;
-        }
-    });
-    cluster.run(SECOND * 5);
-    let behind = vec!["a server in datacenter dc2 supports only protocol version 9".to_owned()];
-    assert_eq!(cluster.ask_in(4, "dc2", stream(Consistency::Default, None)), Err(Error::NotYet { behind }));
-}
-
-#[test]
 fn stream_in_a_secondary_datacenter_reacts_to_token_changes() {
     let mut cluster = joined_datacenters(2, |config| {
         config.acl = config::Acl {

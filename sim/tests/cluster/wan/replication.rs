@@ -66,36 +66,6 @@ fn policy_is_stored_once_and_its_changes_survive_new_leaders() {
 }
 
 #[test]
-fn tokens_are_replicated_as_a_full_list_until_both_datacenters_are_upgraded() {
-    for (old, servers) in [("dc1", 1..=3), ("dc2", 11..=13)] {
-        let mut cluster = joined_datacenters(2, |config| {
-            replicating(config);
-            if config.datacenter == old {
-                config.protocol = Protocol::V9;
-            }
-        });
-        cluster.create_policy("app");
-        let [kept, deleted] = [(); 2].map(|()| cluster.create_token(with_policy("app")));
-        cluster.await_replication();
-        cluster.await_copy(&kept.id, true);
-        assert!(cluster.agent(11).store().replica_cursor().is_none());
-        cluster.change_acl(Change::DeleteToken(deleted.accessor()));
-        cluster.await_copy(&deleted.id, false);
-        for n in servers {
-            let mut config = in_datacenter(old, expecting_server(n, 3));
-            replicating(&mut config);
-            cluster.start(config);
-            cluster.run(SECOND * 5);
-        }
-        cluster.wait_for("the policy is replicated", SECOND * 120, |cluster| {
-            (11..=13).all(|n| cluster.agent(n).store().contents().policies.iter().any(|policy| policy.name == "app"))
-        });
-        cluster.cut_off_primary();
-        assert_eq!(cluster.use_token(14, &kept.id), DONE, "{old}");
-    }
-}
-
-#[test]
 fn failure_is_reported_with_its_cause() {
     let mut cluster = joined_datacenters(3, replicating);
     cluster.await_replication();

@@ -1,15 +1,11 @@
 //! The state of the writes that have a [`WriteId`]. `serving/settle.rs` describes the protocol.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::api::{Error, Reply};
 use crate::error::CommitFailure;
 use crate::peers::link::{Verdict, WriteId, WriteNote};
 use crate::rng::Rng;
-use crate::time::{Duration, Instant};
-
-/// How long writes to a datacenter get no ID, after one of its servers has refused an ID.
-const UNSUPPORTED_FOR: Duration = Duration::from_secs(1);
 
 /// An open call's write ID and progress.
 #[derive(Clone, Debug)]
@@ -77,22 +73,17 @@ pub(crate) struct WriteIds {
     last: u64,
     /// The writer and number of each open write.
     open: BTreeSet<(u64, u64)>,
-    /// The writers whose datacenters have refused an ID, each with the time of the next try.
-    unsupported: BTreeMap<u64, Instant>,
 }
 
 impl WriteIds {
-    /// Returns a new ID, unless the datacenter with this tag has recently refused one.
-    pub(crate) fn assign(&mut self, now: Instant, datacenter: u32, rng: &mut Rng) -> Option<WriteId> {
+    /// Returns a new ID for a write to the datacenter with this tag.
+    pub(crate) fn assign(&mut self, datacenter: u32, rng: &mut Rng) -> WriteId {
         // Each datacenter has its own writer, so that a slow one does not keep results alive in the others.
         let writer = *self.secret.get_or_insert_with(|| rng.u64()) ^ u64::from(datacenter);
-        if self.unsupported.get(&writer).is_some_and(|until| now < *until) {
-            return None;
-        }
         self.last += 1;
         self.open.insert((writer, self.last));
-        let &(_, oldest) = self.open.range((writer, 0)..).next()?;
-        Some(WriteId { writer, number: self.last, oldest })
+        let &(_, oldest) = self.open.range((writer, 0)..).next().expect("the new write is open");
+        WriteId { writer, number: self.last, oldest }
     }
 
     pub(crate) fn release(&mut self, id: WriteId) {
@@ -103,10 +94,5 @@ impl WriteIds {
     pub(super) fn assert_holds(&self, ids: impl Iterator<Item = WriteId>) {
         let expected: BTreeSet<_> = ids.map(|id| (id.writer, id.number)).collect();
         assert_eq!(self.open, expected, "the write IDs in use differ from those of the open writes");
-    }
-
-    pub(crate) fn note_unsupported(&mut self, now: Instant, id: WriteId) {
-        self.unsupported.retain(|_, until| now < *until);
-        self.unsupported.insert(id.writer, now + UNSUPPORTED_FOR);
     }
 }

@@ -23,7 +23,6 @@ use crate::api::changes::{self, Subject};
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Reply, Request, Response, acl, catalog, health, kv};
 use crate::id::Ticket;
-use crate::protocol::Protocol;
 use crate::rules::acl::without_case;
 use crate::state::store::LONG_QUERY;
 use crate::time::{Deadlines, Duration, Instant};
@@ -197,18 +196,15 @@ pub(super) struct Copies {
     keys: Usage,
 }
 
-/// Returns the oldest protocol in which a copy can answer a request, or `None` if no copy can. Copies have no
-/// coordinates for sorting by distance, and a copy of checks has no nodes.
-pub(super) fn needed_protocol(request: &Request) -> Option<Protocol> {
+/// Returns whether a copy can answer a request. Copies have no coordinates for sorting by distance, and a copy of checks
+/// has no nodes.
+pub(super) fn can_answer(request: &Request) -> bool {
     match request {
         Request::Health(health::Request::Service { filter, .. })
-        | Request::Catalog(catalog::Request::Service { filter, .. }) => filter.near.is_none().then_some(Protocol::V11),
-        Request::Health(health::Request::State { filter, .. }) => {
-            (filter.near.is_none() && filter.node_meta.is_empty()).then_some(Protocol::V12)
-        }
-        Request::Kv(kv::Request::List { .. }) => Some(Protocol::V11),
-        Request::Kv(kv::Request::Get { .. }) => Some(Protocol::V13),
-        _ => None,
+        | Request::Catalog(catalog::Request::Service { filter, .. }) => filter.near.is_none(),
+        Request::Health(health::Request::State { filter, .. }) => filter.near.is_none() && filter.node_meta.is_empty(),
+        Request::Kv(kv::Request::List { .. } | kv::Request::Get { .. }) => true,
+        _ => false,
     }
 }
 
@@ -222,7 +218,7 @@ pub(super) fn key_digest(cx: &Context, call: &Call) -> Option<u64> {
 }
 
 impl Copies {
-    /// Returns whether a new call that has a [`needed_protocol`] is worth a lookup.
+    /// Returns whether a new call that a copy [can answer](can_answer) is worth a lookup.
     pub(super) fn may_serve(&self, cx: &Context, call: &Call) -> bool {
         if !reads_one_key(call) || call.request.is_blocking() {
             return true;
@@ -240,7 +236,7 @@ impl Copies {
         }
     }
 
-    /// Decides the next step of a call that has a [`needed_protocol`].
+    /// Decides the next step of a call that a copy [can answer](can_answer).
     pub(super) fn look_up(&mut self, cx: &Context, lookup: Lookup<'_>) -> Outcome {
         let id = self.by_call.get(&lookup.ticket).copied().or_else(|| self.find_or_create(cx, lookup));
         let Some((id, slot)) = id.and_then(|id| Some((id, self.slots.get_mut(&id)?))) else { return Outcome::Forward };
@@ -305,7 +301,7 @@ impl Copies {
         Some(self.last_id)
     }
 
-    /// Records that a server has answered a call that has a [`needed_protocol`], with this many rows.
+    /// Records that a server has answered a call that a copy [can answer](can_answer), with this many rows.
     pub(super) fn note_forwarded(&mut self, cx: &Context, call: &Call, count: usize) {
         // Only equal watches create the copy of a key.
         if count == 0 || reads_one_key(call) {
@@ -344,8 +340,7 @@ impl Copies {
         self.touched.insert(id);
 
         let read = match reply {
-            // A server before protocol 13 takes the read of a key for a change stream, and sends no summary.
-            Ok(Response::Changes(read)) if pool == Pool::Listings || read.value.summary.is_some() => read,
+            Ok(Response::Changes(read)) => read,
             Err(Error::AnswerTooLarge { .. }) => return self.suspend(id, State::TooLarge, cx.now + TOO_LARGE_FOR),
             Err(error) if !is_refusal(&error) => {
                 let calls = subscription.handle_failure(cx.now, cx.config.limits.leader_wait, &error);
@@ -440,7 +435,7 @@ impl Copies {
     }
 }
 
-/// Returns whether the servers reject the token, or are too old for copies.
+/// Returns whether the servers reject the token, or have not activated the floor yet.
 const fn is_refusal(error: &Error) -> bool {
     error.is_permission_denied() || matches!(error, Error::UnknownToken | Error::RootToken | Error::NotYet { .. })
 }

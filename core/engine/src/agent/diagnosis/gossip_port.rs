@@ -97,13 +97,12 @@ impl GossipPort {
         self.is_blocked && self.pinged.is_some_and(|at| now.since(at) < FRESH_FOR)
     }
 
-    /// Ends the leader's round, and begins the next. `can_report` returns whether a follower understands a query.
+    /// Ends the leader's round, and begins the next.
     pub(in crate::agent) fn lead_round(
         &mut self,
         cx: RoundContext<'_>,
         gossip: &mut Gossip,
         rng: &mut Rng,
-        can_report: impl Fn(PeerId) -> bool,
     ) -> Decision {
         if self.term != cx.raft.term {
             self.reset(cx, gossip);
@@ -119,11 +118,11 @@ impl GossipPort {
         let reach = self.end_round(cx, gossip);
         self.silent_rounds += u32::from(reach.is_some());
         let mut decision = match reach {
-            Some(reach) if self.silent_rounds >= ACT_AFTER => self.decide(cx, reach, &followers, &can_report),
+            Some(reach) if self.silent_rounds >= ACT_AFTER => self.decide(cx, reach, &followers),
             _ => Decision::default(),
         };
         if self.silent_rounds >= QUERY_AFTER {
-            decision.queried = followers.into_iter().filter(|id| can_report(*id)).collect();
+            decision.queried = followers;
         }
 
         self.begin_round(cx, gossip, rng, self.silent_rounds > 0);
@@ -180,13 +179,7 @@ impl GossipPort {
     }
 
     /// Chooses between a successor, other witnesses and a warning.
-    fn decide(
-        &mut self,
-        cx: RoundContext<'_>,
-        own: Reach,
-        followers: &[PeerId],
-        can_report: &dyn Fn(PeerId) -> bool,
-    ) -> Decision {
+    fn decide(&mut self, cx: RoundContext<'_>, own: Reach, followers: &[PeerId]) -> Decision {
         let reach_of = |id: PeerId| {
             let report = self.reports.get(&id)?;
             (report.count >= STABLE_AFTER && cx.now.since(report.at) < FRESH_FOR).then_some(report.reach)
@@ -200,8 +193,7 @@ impl GossipPort {
             let progress = cx.raft.followers?.get(&id)?;
             // A voter with an unhealthy disk would hand the leadership back.
             let is_fit = cx.raft.members.is_voter(id) && progress.able && !progress.is_on_probation();
-            // An older server cannot report, but never passes the leadership on, so it is worth one attempt.
-            let is_better = reach_of(id) > Some(own) || own == Reach::Nobody && !can_report(id);
+            let is_better = reach_of(id) > Some(own);
             (is_fit && is_better).then(|| (reach_of(id), progress.matched(), id))
         });
 

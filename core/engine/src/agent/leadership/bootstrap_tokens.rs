@@ -10,7 +10,6 @@ use crate::api::acl::{ANONYMOUS, ANONYMOUS_ACCESSOR, Kind, Token, TokenDetails};
 use crate::config::Config;
 use crate::id::Index;
 use crate::io::ServerEvent;
-use crate::protocol::Protocol;
 use crate::state::store::acl::Command as Change;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
@@ -71,7 +70,7 @@ impl BootstrapTokens {
         if self.checked_at_restore != Some(store.restored_at()) {
             self.checked_at_restore = Some(store.restored_at());
             self.missing.clone_from(&self.wanted);
-            for token in self.missing.iter_mut().filter(|_| store.protocol() >= Protocol::V9) {
+            for token in &mut self.missing {
                 // Do not derive the accessor from the secret, because a human-chosen secret could be guessed from its
                 // hash.
                 let generate_accessor =

@@ -3,7 +3,6 @@
 
 use super::Leadership;
 use super::key_expiry::KeyExpiry;
-use crate::config::Config;
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::state::store::{Command, Store, history};
@@ -19,9 +18,6 @@ const READINGS_PER_AGE_LIMIT: u32 = 64;
 /// The maximum interval between two readings. A restart of all servers loses the time since the last reading.
 const LONGEST_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The maximum time that the task sleeps before it reads the wall-clock time again.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
-
 /// The state of the leader's key history task.
 #[derive(Debug, Default)]
 pub(super) struct HistoryTask {
@@ -35,63 +31,41 @@ pub(super) struct HistoryTask {
     /// The start of the current interval. It is `None` for a new leader, which does not wait, so that frequent
     /// elections cannot stop the ageing.
     interval_start: Option<Instant>,
-    /// The due time of the next command, and the clock that the command uses.
-    due: Option<(Instant, Clock)>,
-}
-
-/// The clock that measures the age of versions.
-#[derive(Clone, Copy, Debug)]
-enum Clock {
-    Expiry,
-    /// The wall clock with its reading at the due time. Protocol 10 has no alternative.
-    Wall(Duration),
+    /// The due time of the next command.
+    due: Option<Instant>,
 }
 
 impl HistoryTask {
     /// Reads the store after a batch, to decide whether writes need timestamps and when history must next be pruned.
     /// `is_caught_up` is true once the leader has applied the entries of earlier terms.
-    pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store, is_caught_up: bool) {
+    pub(super) fn observe(&mut self, now: Instant, store: &Store, is_caught_up: bool) {
         self.is_stamping = store.has_history() || store.index() < self.enabled_at;
-        // An entry that is not applied yet may activate protocol 11.
-        if is_caught_up {
+        // The expiry clock, on which versions age, does not exist in the oldest protocols.
+        if is_caught_up && store.protocol() >= Protocol::FLOOR {
             let ageing = store.history_ageing();
-            self.due = ageing.and_then(|ageing| self.schedule(now, config, store, ageing));
+            self.due = ageing.map(|ageing| self.schedule(now, store, ageing));
             self.is_idle = ageing.is_none();
         }
     }
 
-    fn schedule(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        store: &Store,
-        ageing: history::Ageing,
-    ) -> Option<(Instant, Clock)> {
+    fn schedule(&mut self, now: Instant, store: &Store, ageing: history::Ageing) -> Instant {
         if self.is_idle {
             self.interval_start = Some(now);
         }
         let after = |interval| self.interval_start.map_or(now, |start| start + interval);
-        if store.protocol() < Protocol::V11 {
-            let time = config.time_of_day(now)?;
-            let due = (now + ageing.wall_deadline.saturating_sub(time).min(LONGEST_SLEEP)).max(after(PAUSE));
-            return Some((due, Clock::Wall(time + due.since(now))));
-        }
         let has_backlog = ageing.deadline <= store.expiry_clock().time;
         let interval = (ageing.max_age / READINGS_PER_AGE_LIMIT).clamp(PAUSE, LONGEST_INTERVAL);
-        Some((after(if has_backlog { PAUSE } else { interval }).max(now), Clock::Expiry))
+        after(if has_backlog { PAUSE } else { interval }).max(now)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.due.map(|(due, _)| due)
+        self.due
     }
 
     pub(super) fn poll_command(&mut self, now: Instant, store: &Store, expiry: &mut KeyExpiry) -> Option<Command> {
-        let (_, clock) = self.due.take_if(|(due, _)| *due <= now)?;
+        self.due.take_if(|due| *due <= now)?;
         self.interval_start = Some(now);
-        Some(Command::from(match clock {
-            Clock::Expiry => history::Command::Age { stamp: expiry.stamp(now)?, applied: store.visible_index() },
-            Clock::Wall(time) => history::Command::Prune { time },
-        }))
+        Some(history::Command::Age { stamp: expiry.stamp(now)?, applied: store.visible_index() }.into())
     }
 }
 

@@ -22,7 +22,6 @@ mod session_timers;
 pub(super) mod takeovers;
 mod token_copies;
 mod token_expiry;
-mod token_list;
 mod upgrade;
 mod verdicts;
 
@@ -516,7 +515,7 @@ impl LeaderTasks {
             self.token_copies.observe(now, &cx.config, store);
         }
         self.token_expiry.observe(now, &cx.config, store);
-        self.history.observe(now, &cx.config, store, caught_up);
+        self.history.observe(now, store, caught_up);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);
         // The node, the built-in tokens and the upgrade cannot be written if the disk is full. In that case, serve

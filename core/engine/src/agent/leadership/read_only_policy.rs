@@ -1,14 +1,11 @@
 //! The leader task that creates the built-in policy `builtin/global-read-only` in the primary datacenter.
 //!
-//! The policy is an ordinary record, written by a command that every release applies. Snapshots and replication
-//! therefore carry it, even to a datacenter that runs an older release. The task waits for protocol 12, from which all
-//! servers refuse to change or delete the policy.
+//! The policy is an ordinary record, so snapshots and replication carry it. Servers refuse to change or delete it.
 
 use uuid::Uuid;
 
 use crate::api::acl::{Change, GLOBAL_READ_ONLY, Link, Policy};
 use crate::config::Config;
-use crate::protocol::Protocol;
 use crate::state::store::acl::{self, Stamp};
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
@@ -24,10 +21,11 @@ pub(super) struct ReadOnlyPolicy {
 }
 
 impl ReadOnlyPolicy {
-    /// Checks the store after a batch. `caught_up` indicates that all entries of earlier terms are applied.
+    /// Checks the store after a batch. `caught_up` indicates that all entries of earlier terms are applied and the
+    /// protocol version is settled.
     pub(super) fn observe(&mut self, now: Instant, caught_up: bool, config: &Config, store: &Store) {
         let is_primary = config.acl.datacenter.as_ref() == Some(&config.datacenter);
-        let is_wanted = caught_up && is_primary && store.protocol() >= Protocol::V12;
+        let is_wanted = caught_up && is_primary;
         self.due = (is_wanted && is_missing(store)).then(|| self.due.unwrap_or(now));
     }
 
@@ -63,6 +61,7 @@ mod tests {
     use super::*;
     use crate::config::Acl;
     use crate::id::PeerId;
+    use crate::protocol::Protocol;
 
     fn config(primary: &str) -> Config {
         let acl = Acl { datacenter: Some(primary.to_owned()), ..Acl::default() };
@@ -88,15 +87,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_primary_at_protocol_12_creates_the_policy() {
-        assert_eq!(proposal("dc1", &store(Protocol::V11)), None);
-        assert_eq!(proposal("dc2", &store(Protocol::V12)), None);
-        assert!(proposal("dc1", &store(Protocol::V12)).is_some());
+    fn only_a_primary_creates_the_policy() {
+        assert_eq!(proposal("dc2", &store(Protocol::FLOOR)), None);
+        assert!(proposal("dc1", &store(Protocol::FLOOR)).is_some());
     }
 
     #[test]
     fn policy_can_only_be_renamed() {
-        let mut store = store(Protocol::V12);
+        let mut store = store(Protocol::FLOOR);
         let create = proposal("dc1", &store).unwrap();
         store.apply(store.index().next(), create.clone()).response.unwrap();
 
@@ -111,7 +109,7 @@ mod tests {
 
     #[test]
     fn another_policy_keeps_the_name() {
-        let mut store = store(Protocol::V12);
+        let mut store = store(Protocol::FLOOR);
         assert!(change(&mut store, Change::SetPolicy(Policy { id: Uuid::nil(), ..Policy::global_read_only() })));
         assert_eq!(proposal("dc1", &store), None);
     }

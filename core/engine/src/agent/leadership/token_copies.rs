@@ -3,13 +3,9 @@
 //! The leader requests a page of changes, commits it as one command, and requests the next. Once the leader has caught
 //! up, the request blocks until something changes. The cursor is part of the store, so a new leader continues where the
 //! previous one stopped.
-//!
-//! Until protocol 10 is active in both datacenters, the leader fetches the full token list instead (see
-//! `token_list.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::token_list::differences;
 use crate::api::acl::{Cursor, Page, Replication, Request};
 use crate::api::{Call, Error, ReadOptions, Reply, Response};
 use crate::config::Config;
@@ -25,31 +21,21 @@ use crate::time::{Duration, Instant};
 /// The maximum time for which a request blocks.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
 
-/// How long token replication waits once it has caught up, so that more changes can be fetched together. This is also
-/// the delay between batches when a full token list is written.
+/// How long token replication waits once it has caught up, so that more changes can be fetched together.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The pause between two steps of replication, which lets other work run.
 const STEP: Duration = Duration::from_millis(1);
 
-/// The interval between fetches of the primary datacenter's full token list. This is also the initial retry delay after
-/// a failure.
+/// The initial retry delay after a failure.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The maximum delay before token replication is retried after a failure. It also serves as the timeout for committing
 /// one page of replicated changes.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The minimum interval between two log messages about the same cause of failure. If the primary's token list is too
-/// large, the task also waits this long before it retries.
+/// The minimum interval between two log messages about the same cause of failure.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
-
-/// The maximum number of tokens to write in one batch when replicating the primary datacenter's full token list.
-const BATCH: usize = 64;
-
-/// The number of consecutive page requests that must be rejected before the task falls back to fetching the full token
-/// list. One rejection is not enough, because it may only mean that a server's version is not known yet.
-const REFUSALS: u32 = 3;
 
 /// The maximum size of one page of replicated ACL records in the raft log. A well-behaved primary datacenter sends much
 /// smaller pages.
@@ -69,9 +55,6 @@ enum State {
     /// The task is waiting for raft to commit a page of replicated ACL changes. Until then, the store's replication
     /// cursor stays at `from`.
     Committing { from: Cursor, deadline: Instant },
-    /// Replication has fetched the primary datacenter's full token list, and is proposing log entries to update the
-    /// local copies.
-    Writing,
 }
 
 /// The state of token replication during one term of leadership.
@@ -83,11 +66,8 @@ pub(super) struct TokenCopies {
     /// The active protocol version and the index of the last restore. If either changes, a pending request becomes
     /// invalid.
     basis: (Protocol, Index),
-    /// The commands that are waiting to be proposed. The next command is due at `propose_at`.
-    commands: VecDeque<Change>,
-    propose_at: Option<Instant>,
-    /// How many times in a row the primary datacenter has rejected a request for a page of ACL changes as unsupported.
-    refusals: u32,
+    /// The command that waits to be proposed, and its due time.
+    command: Option<(Instant, Change)>,
     /// The index that the primary datacenter had reached when this replica last caught up with it.
     index: Index,
     /// Whether the replica was up to date after the last reply. If so, the next request is a blocking query.
@@ -133,16 +113,16 @@ impl TokenCopies {
         if self.source.is_none() {
             // Detach the replica if this datacenter has become the primary or access control is disabled.
             let is_secondary = config.acl.is_on() && !authorize::keeps_tokens(config);
-            if !is_secondary && store.replica_cursor().is_some() && self.commands.is_empty() {
-                self.commands.push_back(Change::Detach);
-                self.propose_at = Some(now + PERIOD);
+            if !is_secondary && store.replica_cursor().is_some() && self.command.is_none() {
+                self.command = Some((now + PERIOD, Change::Detach));
             }
             return;
         }
         let basis = (store.protocol(), store.restored_at());
         if std::mem::replace(&mut self.basis, basis) != basis || matches!(self.state, State::Off) {
-            self.commands.clear();
-            (self.state, self.propose_at, self.has_caught_up) = (State::Idle(now + STEP), None, false);
+            self.command = None;
+            self.state = State::Idle(now + STEP);
+            self.has_caught_up = false;
             self.index = store.replicated_index();
         }
         let State::Committing { from, deadline } = &self.state else { return };
@@ -153,7 +133,7 @@ impl TokenCopies {
                     "the local tokens differ from those in the primary datacenter; starting a full resync".to_owned(),
                 );
             }
-            Some(cursor) if cursor.scan.is_none() && self.has_caught_up => self.succeed(now, cursor.tokens, PAUSE),
+            Some(cursor) if cursor.scan.is_none() && self.has_caught_up => self.succeed(now, cursor.tokens),
             Some(_) => {
                 (self.state, self.has_caught_up) = (State::Idle(now + STEP), false);
                 (self.failures.cause, self.failures.consecutive) = (None, 0);
@@ -175,9 +155,9 @@ impl TokenCopies {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let due = match self.state {
             State::Idle(due) | State::Committing { deadline: due, .. } => Some(due),
-            State::Off | State::Requesting | State::Writing => None,
+            State::Off | State::Requesting => None,
         };
-        Instant::earlier(due, self.propose_at)
+        Instant::earlier(due, self.command.as_ref().map(|(due, _)| *due))
     }
 
     pub(super) fn poll_event(&mut self) -> Option<ServerEvent> {
@@ -202,15 +182,7 @@ impl TokenCopies {
         self.state = State::Requesting;
         let index = if self.has_caught_up { self.index } else { Index(0) };
         let read = ReadOptions { index, wait: Some(MAX_BLOCK), ..ReadOptions::default() };
-        let request = if store.protocol() >= Protocol::V10 && self.refusals < REFUSALS {
-            // Do not block if page requests were rejected or the full list is in use. The answer is needed right away,
-            // because it shows whether the primary has been upgraded.
-            let read = if self.refusals > 0 { ReadOptions::default() } else { read };
-            Request::Changes { cursor: Box::new(store.replica_cursor().cloned().unwrap_or_default()), read }
-        } else {
-            self.refusals = self.refusals.min(REFUSALS - 1);
-            Request::List { read }
-        };
+        let request = Request::Changes { cursor: Box::new(store.replica_cursor().cloned().unwrap_or_default()), read };
         Some(Call { datacenter: Some(datacenter), token: Some(token), request: request.into() })
     }
 
@@ -228,19 +200,7 @@ impl TokenCopies {
         }
         match reply {
             Ok(Response::AclChanges(read)) => self.handle_page(now, store, read.value),
-            Ok(Response::Tokens(read)) => {
-                self.commands = differences(store, &read.value);
-                if self.commands.is_empty() {
-                    self.succeed(now, read.meta.index, PERIOD);
-                } else {
-                    (self.state, self.propose_at, self.has_caught_up) = (State::Writing, Some(now + PAUSE), false);
-                }
-            }
             Ok(_) => self.fail(now, "the primary datacenter sent an unexpected type of response".to_owned()),
-            Err(Error::NotYet { .. }) => {
-                self.refusals += 1;
-                self.state = State::Idle(if self.refusals < REFUSALS { now + PERIOD / 2 } else { now + STEP });
-            }
             Err(Error::UnknownToken) => {
                 self.fail(
                     now,
@@ -251,55 +211,35 @@ impl TokenCopies {
             Err(Error::PermissionDenied) => {
                 self.fail(now, "Permission denied: acl.tokens.replication needs acl = \"write\"".to_owned());
             }
-            Err(Error::AnswerTooLarge { .. }) => {
-                self.fail(
-                    now,
-                    "the token list exceeds the maximum message size: upgrade the servers in both datacenters"
-                        .to_owned(),
-                );
-                // Back off for a long time, because each attempt is expensive for the primary.
-                self.state = State::Idle(now + REPORT_PERIOD);
-            }
             Err(error) => self.fail(now, error.to_string()),
         }
     }
 
     fn handle_page(&mut self, now: Instant, store: &Store, page: Box<Page>) {
-        self.refusals = 0;
         if store.is_confirmed_by(&page) {
-            return self.succeed(now, page.to.tokens, PAUSE);
+            return self.succeed(now, page.to.tokens);
         }
         if wire::size(&*page) > MAX_PAGE_BYTES {
             return self.fail(now, format!("a page of changes exceeds the limit of {MAX_PAGE_BYTES} bytes"));
         }
         self.has_caught_up = page.digest.is_some();
         self.state = State::Committing { from: page.from.clone(), deadline: now + RETRY };
-        (self.commands, self.propose_at) = ([Change::Replicate(page)].into(), Some(now + STEP));
+        self.command = Some((now + STEP, Change::Replicate(page)));
     }
 
     /// Returns the next token replication command that is due. The caller may drop the command if the log has no space.
     /// This task then fetches the same data again.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
-        self.propose_at.filter(|due| *due <= now)?;
-        let change = self.commands.pop_front()?;
-        if self.commands.is_empty() {
-            self.propose_at = None;
-            if matches!(self.state, State::Writing) {
-                self.state = State::Idle(now + PERIOD);
-            }
-        } else if self.commands.len().is_multiple_of(BATCH) {
-            self.propose_at = Some(now + PAUSE);
-        }
-        Some(Command::Acl(change))
+        self.command.take_if(|(due, _)| *due <= now).map(|(_, change)| Command::Acl(change))
     }
 
     fn primary(&self) -> Option<String> {
         self.source.as_ref().map(|(primary, _)| primary.clone())
     }
 
-    fn succeed(&mut self, now: Instant, index: Index, pause: Duration) {
+    fn succeed(&mut self, now: Instant, index: Index) {
         (self.index, self.succeeded, self.has_caught_up) = (index, Some(now), true);
-        self.state = State::Idle(now + pause);
+        self.state = State::Idle(now + PAUSE);
         (self.failures.cause, self.failures.consecutive) = (None, 0);
         if std::mem::take(&mut self.failures.is_logged) {
             self.events.push_back(ServerEvent::ReplicationResumed { primary: self.primary().unwrap_or_default() });

@@ -61,9 +61,7 @@ impl Affiliation {
 impl Membership {
     /// Restores a client agent's cluster. Returns whether the configuration moves the agent to another cluster.
     pub(super) fn restore_affiliation(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) -> bool {
-        if !cx.checks_identity() {
-            return false;
-        }
+        // Gossip still includes the agents below the floor, and the oldest of them know no labels.
         self.gossip.identify_pool_by(LABEL_TAGS, |tags| protocol_in(tags) >= Protocol::V11);
         self.affiliation.is_due = true;
         if cx.config.server {
@@ -93,7 +91,7 @@ impl Membership {
 
     /// Determines this agent's cluster if it may have changed, and stores a client agent's cluster.
     pub(super) fn poll_affiliation(&mut self, cx: &mut Context) {
-        if std::mem::take(&mut self.affiliation.is_due) && cx.checks_identity() {
+        if std::mem::take(&mut self.affiliation.is_due) {
             self.update_cluster(cx);
         }
         if !cx.config.server {

@@ -36,8 +36,6 @@
 //!    A server with `-bootstrap` also declines, although it is blank while it writes its first snapshot.
 //! 4. **No snapshot is dropped.** A passive server with a snapshot promises only to a proposer with the same snapshot.
 //!    If no such proposer exists, the servers with a value report that and wait.
-//! 5. **Earlier releases only refuse more.** Before protocol 13, a passive server never promises, and no server proposes
-//!    while it sees a passive one. A newer proposer reports the first case, and takes over in the second.
 //!
 //! With or without values, a full count of blank servers that sees no other server founds a cluster.
 
@@ -60,16 +58,12 @@ use crate::identity::{Event, LOG_ID_TAG, LogId, PROMISE_FILE, SnapshotId};
 use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, BootstrapMessage};
 use crate::peers::server_info::ServerInfo;
-use crate::protocol::Protocol;
 use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::time::Instant;
 
 /// The gossip tag that names the snapshot in a server's bootstrap file.
 pub(super) const SNAPSHOT_TAG: &str = "snapshot";
-
-/// The protocol of the first release that bootstraps with passive servers.
-const PASSIVE_SINCE: Protocol = Protocol::V13;
 
 /// One server's state in the bootstrap protocol.
 #[derive(Debug, Default)]
@@ -152,9 +146,7 @@ impl BootstrapContext<'_> {
     /// Returns the server that should propose. Fails if a server has a snapshot from which the cluster cannot start.
     fn proposer(&self) -> Result<Option<PeerId>, Wait> {
         let present = || self.servers().filter(|server| server.status != Status::Left);
-        let has_passive = present().any(|server| server.expect == 0);
-        let may_propose = |server: &ServerInfo| server.expect > 0 && (!has_passive || server.protocol >= PASSIVE_SINCE);
-        let candidates = present().filter(may_propose);
+        let candidates = present().filter(|server| server.expect > 0);
         let Some(holder) = self.first_with_snapshot()? else { return Ok(candidates.map(|server| server.id).min()) };
 
         let first = candidates.filter(|server| self.snapshot_of(server).is_some()).map(|server| server.id).min();
@@ -168,7 +160,7 @@ impl BootstrapContext<'_> {
             return Some(config.gossip.bootstrap_expect);
         }
 
-        let is_passive = config.server && config.bootstrap.is_none() && config.protocol >= PASSIVE_SINCE;
+        let is_passive = config.server && config.bootstrap.is_none();
         let agrees = |server: &ServerInfo| !server.bootstrap && [0, proposer.expect].contains(&server.expect);
         (is_passive && proposer.expect > 0 && present.iter().all(agrees)).then_some(proposer.expect)
     }
@@ -183,13 +175,7 @@ impl BootstrapContext<'_> {
                 [first, other].map(|(id, server)| format!("{} has {}", server.name, id.escape_debug()));
             return Err(Wait::Warn(Event::SnapshotsDiffer(first, other)));
         }
-        let needed = Protocol::V11;
-        match present().find(|server| server.protocol < needed) {
-            Some(old) => {
-                Err(Wait::Report(ServerEvent::TooOld { name: old.name.to_string(), knows: old.protocol, needed }))
-            }
-            None => Ok(Some(first.1)),
-        }
+        Ok(Some(first.1))
     }
 
     fn send_to(&mut self, to: PeerId, address: SocketAddr, message: BootstrapMessage) {
@@ -284,7 +270,7 @@ impl Bootstrapper {
             if server.bootstrap {
                 return Err(Wait::Report(ServerEvent::BootstrapsAlone { name }));
             }
-            let is_passive = server.expect == 0 && server.protocol.min(config.protocol) >= PASSIVE_SINCE;
+            let is_passive = server.expect == 0;
             if server.expect != expect && !is_passive {
                 return Err(Wait::Report(ServerEvent::ExpectMismatch { name, expects: server.expect, we: expect }));
             }
@@ -383,9 +369,7 @@ impl Bootstrapper {
     fn maybe_bootstrap(&mut self, cx: &mut BootstrapContext<'_>) {
         let all = |proposal: &mut Proposal| proposal.promised.len() == proposal.configuration.servers.len();
         let Some(proposal) = self.proposal.take_if(all) else { return };
-        let is_too_old = |server: ServerInfo| proposal.promised.contains(&server.id) && server.protocol < Protocol::V11;
-        let log = (self.snapshot.is_some() || !cx.servers().any(is_too_old)).then_some(LogId(proposal.number));
-        cx.agent.act(Action::Bootstrap(proposal.configuration, log));
+        cx.agent.act(Action::Bootstrap(proposal.configuration, LogId(proposal.number)));
         lictor_base::reached!("a server founds a cluster");
         self.has_founded = true;
         self.next = None;

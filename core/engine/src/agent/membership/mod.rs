@@ -548,13 +548,6 @@ impl Membership {
         self.gossip.member(self.view().names.get(&id)?)
     }
 
-    /// Returns the member of the LAN or WAN pool that a server of any datacenter is. Scans both pools.
-    pub(super) fn find_server_member(&self, id: PeerId) -> Option<&Member> {
-        let remote = self.wan.iter().flat_map(|wan| wan.gossip.members());
-        let id = id.0.to_string();
-        self.gossip.members().chain(remote).find(|member| member.tags.get(gossip::ID_TAG) == Some(&id))
-    }
-
     /// Returns the servers that can receive this agent's calls for a remote datacenter.
     pub(super) fn servers_of(&self, datacenter: &str) -> Vec<PeerId> {
         self.wan.as_ref().map_or_default(|wan| wan.servers_of(datacenter))

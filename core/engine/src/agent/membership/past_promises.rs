@@ -36,7 +36,7 @@ impl PastPromises {
 
     /// Stores a promise that has ended. Call this before deleting the promise's own file.
     pub(super) fn add(&mut self, cx: &mut Context, log: LogId) {
-        if !cx.checks_identity() || self.contains(log) {
+        if self.contains(log) {
             return;
         }
         if self.0.len() >= MAX_LOGS {

@@ -520,7 +520,7 @@ mod tests {
             status: Status::Alive,
             expect: 0,
             bootstrap: false,
-            protocol: crate::protocol::Protocol::default(),
+            protocol: crate::protocol::Protocol::NEWEST,
         }
     }
 

@@ -18,7 +18,6 @@ use bytes::Bytes;
 
 use crate::config::Config;
 use crate::disk::file::FileName;
-use crate::protocol::Protocol;
 use crate::rng::Rng;
 use crate::services::event;
 use crate::services::exec::Runner;
@@ -43,9 +42,7 @@ pub(super) struct Services {
 impl Services {
     pub(super) fn new(config: &Config, files: &BTreeMap<FileName, Bytes>, rng: Rng, now: Instant) -> Self {
         let mut registrations = Registrations::new(config, files, rng, now);
-        if config.protocol >= Protocol::V13 {
-            registrations.enable_reports();
-        }
+        registrations.enable_reports();
 
         Self {
             registrations,

@@ -38,14 +38,7 @@ impl Agent {
         }
         let Some(request) = self.changes_request(ticket) else { return };
         let selection = Arc::clone(&request.selection);
-        let needed = match request.purpose {
-            _ if request.copies_key() => Protocol::V13,
-            _ if selection.state.is_some() => Protocol::V12,
-            Purpose::Stream => Protocol::V10,
-            // A copy must notice that its history was replaced, which takes the log ID of protocol 11.
-            Purpose::Copy | Purpose::AdmittedCopy => Protocol::V11,
-        };
-        if let Err(error) = self.check_stream(needed, &selection, authority) {
+        if let Err(error) = self.check_stream(&selection, authority) {
             return self.calls.reply(ticket, Err(error));
         }
 
@@ -132,10 +125,10 @@ impl Agent {
         }
     }
 
-    /// Fails if some servers do not support the protocol `needed` yet, or if the caller may not list one of the prefixes.
-    fn check_stream(&self, needed: Protocol, selection: &Selection, authority: &Authority) -> Result<(), Error> {
-        if self.store.protocol() < needed {
-            return Err(self.not_yet(needed));
+    /// Fails if the store has not reached the floor, whose IDs the cursors need, or if the caller may not list one of the prefixes.
+    fn check_stream(&self, selection: &Selection, authority: &Authority) -> Result<(), Error> {
+        if self.store.protocol() < Protocol::FLOOR {
+            return Err(self.not_yet(Protocol::FLOOR));
         }
         let denied = selection.ranges.iter().find(|range| range.is_prefix && !authority.may_list_keys(&range.start));
         denied.map_or(Ok(()), |range| {

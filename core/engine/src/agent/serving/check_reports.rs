@@ -13,7 +13,6 @@ use crate::agent::calls::{Arrival, Caller};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration};
 use crate::api::health::SERF_CHECK_ID;
 use crate::api::{Call, Error, Request, Response};
-use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
 use crate::services::registrations::{Report, is_same_id};
 use crate::state::store::catalog::complete;
@@ -55,11 +54,8 @@ impl Agent {
     /// Converts an authorized report into a command. The answer is `false` if the catalog has none of the checks.
     ///
     /// # Errors
-    /// Fails before protocol 13, if the node belongs to another agent, or if the results are invalid or too large.
+    /// Fails if the node belongs to another agent, or if the results are invalid or too large.
     pub(super) fn validate_report(&mut self, call: &Call) -> Result<Validated, Error> {
-        if self.store.protocol() < Protocol::V13 {
-            return Err(self.not_yet(Protocol::V13));
-        }
         let report = complete::keeping_node(report_in(call).ok_or(Error::PermissionDenied)?)?;
         let Node { name, id, .. } = report.node;
 

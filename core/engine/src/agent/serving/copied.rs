@@ -15,12 +15,10 @@ impl Agent {
             Caller::Internal(id) => self.calls.internal.is_for_cache(id),
             Caller::Peer { .. } => false,
         };
-        let Some(needed) = copies::needed_protocol(&open.call.request) else { return false };
-        let is_supported = || {
-            self.cx.config.protocol >= needed
-                && self.membership.router.first().is_none_or(|server| self.cx.reads(server) >= needed)
-        };
-        let may_start = || self.copies.may_serve(&self.cx, &open.call) && is_for_client() && is_supported();
+        if !copies::can_answer(&open.call.request) {
+            return false;
+        }
+        let may_start = || self.copies.may_serve(&self.cx, &open.call) && is_for_client();
         !open.skips_copy && (self.copies.has_call(ticket) || may_start())
     }
 

@@ -10,10 +10,9 @@ use crate::agent::calls::{ANY_SERVER, Caller, OpenCall, Stage};
 use crate::agent::membership::key_operations;
 use crate::api::{Call, Error, Kind, Request, operator, prepared};
 use crate::id::{CallId, PeerId, Term, Ticket};
-use crate::peers::link::{Signal, Verdict};
+use crate::peers::link::Signal;
 use crate::peers::packet::{Audit, Notes};
 use crate::peers::rpc::{Body, Forward, ForwardOutcome};
-use crate::peers::server_info::release_of;
 use crate::peers::{layout, wire};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
@@ -55,24 +54,21 @@ impl Agent {
     pub(super) fn forward_until(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>, give_up: Instant) {
         let Some(open) = self.calls.get(ticket) else { return };
         let sent = self.cx.now;
-        let resend = self.first_resend(&open.call);
         // A settlement does not extend the time that the caller waits.
         let give_up = open.settle_until.filter(|_| open.is_settling()).unwrap_or(give_up);
 
         let is_untracked_write = open.write.is_none() && matches!(open.call.request.kind(), Kind::Write);
-        if is_untracked_write && self.cx.reads(to) >= Protocol::V11 {
+        if is_untracked_write {
             let datacenter = self.remote_datacenter(&open.call).unwrap_or_default();
             let tag = wire::cluster_tag(datacenter);
-            if let Some(id) = self.calls.write_ids.assign(sent, tag, &mut self.rng)
-                && let Some(open) = self.calls.get_mut(ticket)
-            {
+            let id = self.calls.write_ids.assign(tag, &mut self.rng);
+            if let Some(open) = self.calls.get_mut(ticket) {
                 open.write = Some(Tracked::new(id, true));
                 open.settle_until.get_or_insert(give_up);
             }
         }
 
-        let attempt =
-            Attempt { to, term, give_up, began: sent, sent, resend, is_inquiry: false, run: 0, address: None };
+        let attempt = Attempt { to, term, give_up, began: sent, sent, is_inquiry: false, run: 0, address: None };
         self.calls.enter(ticket, Stage::Forwarded(attempt), Some(give_up));
         self.send_forward(ticket);
     }
@@ -88,27 +84,19 @@ impl Agent {
         let write = open.write.as_ref().map(Tracked::note);
         let is_report = open.is_report;
         let (author, request) = (open.author.as_deref(), &open.call.request);
-        let origin = signal_of_author(author, open.caller, request, supported, self.raft.leader() == Some(to));
+        let origin = signal_of_author(author, open.caller, request, self.raft.leader() == Some(to));
 
         let mut call = open.call.clone();
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
             read.wait = Some(until.since(self.cx.now));
         }
-        call.request.fit(supported);
-        // An older server returns every record and wakes on every change. That is still correct, because this agent
-        // filters the reply in any case.
-        if let Some(refinement) = open.refinement.as_ref().filter(|it| supported >= it.forwarded_since()) {
+        if let Some(refinement) = &open.refinement {
             refinement.add_filter_to(&mut call.request);
         }
 
         // Finding the needed version encodes the whole call.
-        let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
-        let needed = needed.max(Protocol::FLOOR);
-        let needed = if is_report { needed.max(Protocol::V13) } else { needed };
-        // Only a server can filter the list of services, so it must get the filter if it can read one.
-        let needs_instances = open.refinement.as_ref().is_some_and(|refinement| refinement.needs_instances());
-        let wanted = if needs_instances { needed.max(Protocol::V10) } else { needed };
-        if wanted > supported && self.cx.protocol_of(to).is_none() {
+        let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call).max(Protocol::FLOOR) };
+        if needed > supported && self.cx.protocol_of(to).is_none() {
             // The server may well support the call. Its next message or gossip will tell.
             self.send(to, Body::LeaderQuery);
             return self.hold(ticket);
@@ -122,10 +110,6 @@ impl Agent {
                 None => self.not_yet(needed),
             };
             return self.calls.reply(ticket, Err(error));
-        }
-        if write.is_some() && supported < Protocol::V11 {
-            self.membership.router_of(&self.cx.config, to).into_iter().for_each(|router| router.deprioritize(to));
-            return self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
         }
 
         // If a call carries no term, it needs the server's run ID. Otherwise a delayed duplicate could take effect
@@ -141,9 +125,7 @@ impl Agent {
         let run = attempt.run;
         attempt.is_inquiry = needs_run && run == 0;
         if attempt.is_inquiry && call.request.changes_keyring() {
-            // A keyring change cannot be used to ask for the run ID. For compatibility with older agents, servers
-            // execute keyring changes even without a run ID. Send a placeholder request instead. Servers of every
-            // release answer it with their run ID.
+            // A server of 0.7.0 executes a keyring change even without a run ID, so ask with a harmless request.
             call.request = operator::Request::AutopilotHealth.into();
         }
 
@@ -155,7 +137,7 @@ impl Agent {
         let position = self.cx.output_position();
         let address = self.send(to, Body::Forward(forward));
 
-        let audit = (supported >= Protocol::V11 && self.calls.is_audited(ticket)).then_some(Audit::Requested);
+        let audit = self.calls.is_audited(ticket).then_some(Audit::Requested);
         if audit.is_some() || write.is_some() {
             self.cx.amend(position, |header| header.notes = Notes { audit, write });
         }
@@ -171,15 +153,6 @@ impl Agent {
             // `handle_disconnected`).
             attempt.address = address.filter(|_| !is_resend);
         }
-    }
-
-    /// Returns whether a server ignores the filter of a list of services. This agent cannot apply that filter instead,
-    /// because the reply lacks the instances.
-    pub(super) fn ignores_services_filter(&self, server: PeerId) -> bool {
-        // `max_protocol` does not stop a newer binary from applying the filter.
-        let is_new_enough = || self.membership.find_server_member(server).and_then(release_of) >= Some((0, 5));
-        let reads = self.cx.reads(server);
-        reads < Protocol::V10 || self.cx.protocol_of(server) < Some(Protocol::V12) && !is_new_enough()
     }
 
     /// Returns the datacenter that a call is for, or `None` if the call is for this datacenter.

@@ -16,7 +16,6 @@ use crate::api::acl::{self, AuthChange, Subject};
 use crate::api::{Call, Consistency, Error, Reply, Request, Response};
 use crate::id::{Index, Ticket};
 use crate::peers::link::Verdict;
-use crate::protocol::Protocol;
 use crate::state::authorize;
 
 /// The reason why a secondary datacenter's server does not serve a request.
@@ -158,14 +157,11 @@ impl Agent {
             if !matches!(**change, AuthChange::DeleteMethod(_) | AuthChange::DeleteRule(_)));
         if self.can_issue_tokens() || !creates && self.may_store_tokens() {
             Ok(())
-        } else if self.store.protocol() < Protocol::V10 {
-            Err(self.not_yet(Protocol::V10))
         } else {
             Err(Error::Invalid(format!(
                 "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication. Set \
                  acl.tokens.replication on that datacenter's servers. If it is already set, wait for the first \
-                 replication to finish (see /v1/acl/replication). If the primary datacenter runs an older Lictor \
-                 release than the secondary, also upgrade the primary",
+                 replication to finish (see /v1/acl/replication)",
                 self.cx.config.datacenter
             )))
         }

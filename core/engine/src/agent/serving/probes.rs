@@ -1,18 +1,17 @@
 //! Probes the servers that have overdue calls, and answers such probes.
 //!
 //! A slow call is never sent again because of its age. It is resent if the server reports that it does not have the call,
-//! and it moves if the server stays silent. Servers before protocol 11 send no reports, so they get resends with backoff.
+//! and it moves if the server stays silent.
 
 use std::net::SocketAddr;
 
 use crate::agent::Agent;
-use crate::agent::calls::resend::{Attempt, CONGESTION, LONGEST_RESEND};
+use crate::agent::calls::resend::{Attempt, CONGESTION};
 use crate::agent::calls::transfers::CHUNK_BYTES;
-use crate::agent::calls::{Caller, OpenCall, Stage};
+use crate::agent::calls::{Caller, OpenCall};
 use crate::id::{CallId, PeerId, Ticket};
 use crate::peers::link::{self, Probe, Report, Signal, Staleness};
 use crate::peers::rpc::Body;
-use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
 impl Agent {
@@ -26,16 +25,12 @@ impl Agent {
     fn check_link(&mut self, server: PeerId) {
         let Some(link) = self.calls.links.get(server) else { return };
         let (now, interval, silence) = (self.cx.now, link.interval, link.silence);
-        let reports = self.cx.reads(server) >= Protocol::V11;
-        if !silence.is_zero() || !reports {
+        if !silence.is_zero() {
             let silence = silence.saturating_sub(self.congestion_allowance(server));
             for ticket in self.calls.links.calls(server).collect::<Vec<_>>() {
                 let Some((open, attempt)) = self.calls.forwarded(ticket) else { continue };
                 if attempt.sent + interval <= now && silence >= self.tolerated_silence(open, attempt, interval) {
                     self.handle_silence(ticket);
-                }
-                if !reports {
-                    self.resend_with_backoff(ticket);
                 }
             }
         }
@@ -70,31 +65,12 @@ impl Agent {
         }
     }
 
-    fn resend_with_backoff(&mut self, ticket: Ticket) {
-        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return };
-        if (attempt.sent + attempt.resend..attempt.give_up).contains(&self.cx.now) && self.may_resend(open, attempt) {
-            let resend = (attempt.resend * 2).min(LONGEST_RESEND);
-            self.calls.enter(ticket, Stage::Forwarded(Attempt { resend, ..attempt }), Some(attempt.give_up));
-            self.send_forward(ticket);
-        }
-    }
-
-    /// Returns whether a call can safely be sent to the same server again.
-    fn may_resend(&self, open: &OpenCall, attempt: Attempt) -> bool {
-        let request = &open.call.request;
-        // An older server would execute a completed keyring change again.
-        attempt.is_inquiry
-            || request.is_idempotent()
-            || request.changes_keyring() && self.cx.reads(attempt.to) >= Protocol::V10
-    }
-
     /// Probes a server if it has an overdue call, and schedules the link's next check.
     fn probe(&mut self, server: PeerId, interval: Duration) {
-        let (now, reports) = (self.cx.now, self.cx.reads(server) >= Protocol::V11);
+        let now = self.cx.now;
         let (mut oldest, mut up_to, mut is_idle) = (Instant::NEVER, None, true);
         for (ticket, open, attempt) in self.waiting_for(server) {
-            // A call that was resent just now has been waiting for longer.
-            let is_overdue = attempt.sent + interval <= now || attempt.resend > interval * 2;
+            let is_overdue = attempt.sent + interval <= now;
             oldest = oldest.min(attempt.sent);
             up_to = is_overdue.then_some(ticket).or(up_to);
             is_idle &= is_overdue && open.call.request.is_blocking() && open.download.is_none();
@@ -111,29 +87,19 @@ impl Agent {
         link.note_probe(now, pause, is_idle);
         let position = self.cx.output_position();
         self.send(server, Body::LeaderQuery);
-        if reports {
-            let covered = self.calls.links.calls(server).take_while(|ticket| *ticket <= up_to);
-            let digest = link::digest(covered.map(|ticket| CallId(ticket.0)));
-            let probe = Probe { run_id: self.calls.run_id, sent: now.as_nanos(), up_to: CallId(up_to.0), digest };
-            self.cx.amend(position, |header| header.signal = Some(Signal::Probe(probe)));
-        }
+        let covered = self.calls.links.calls(server).take_while(|ticket| *ticket <= up_to);
+        let digest = link::digest(covered.map(|ticket| CallId(ticket.0)));
+        let probe = Probe { run_id: self.calls.run_id, sent: now.as_nanos(), up_to: CallId(up_to.0), digest };
+        self.cx.amend(position, |header| header.signal = Some(Signal::Probe(probe)));
     }
 
-    /// Answers a leader query from an agent that supports the protocol version `knows`.
-    pub(in crate::agent) fn send_status(
-        &mut self,
-        to: PeerId,
-        at: SocketAddr,
-        knows: Protocol,
-        report: Option<Report>,
-    ) {
+    /// Answers a leader query.
+    pub(in crate::agent) fn send_status(&mut self, to: PeerId, at: SocketAddr, report: Option<Report>) {
         let position = self.cx.output_position();
         self.cx.send_to(to, at, Body::LeaderReply(self.known_leader()));
-        if knows.min(self.cx.config.protocol) >= Protocol::V11 {
-            let contact_ms = u64::try_from(self.raft.staleness(self.cx.now).as_millis()).unwrap_or(u64::MAX);
-            let status = Signal::Status(Staleness { contact_ms, applied: self.store.index() }, report);
-            self.cx.amend(position, |header| header.signal = Some(status.clone()));
-        }
+        let contact_ms = u64::try_from(self.raft.staleness(self.cx.now).as_millis()).unwrap_or(u64::MAX);
+        let status = Signal::Status(Staleness { contact_ms, applied: self.store.index() }, report);
+        self.cx.amend(position, |header| header.signal = Some(status.clone()));
     }
 
     /// Answers the probes of this batch. Call this after sending the replies, or the answered calls would seem lost.
@@ -151,7 +117,7 @@ impl Agent {
                 open: (link::digest(open.iter().copied()) != probe.digest).then_some(open),
                 sending: uploads.into_iter().filter_map(|(id, has_begun)| has_begun.then_some(id)).collect(),
             };
-            self.send_status(peer, address, knows, Some(report));
+            self.send_status(peer, address, Some(report));
         }
     }
 
@@ -159,10 +125,8 @@ impl Agent {
     pub(in crate::agent) fn handle_report(&mut self, server: PeerId, report: Option<&Report>) {
         let report = report.filter(|report| report.probe.run_id == self.calls.run_id);
         let Some(link) = self.calls.links.get_mut(server) else { return };
-        if report.is_some() || self.cx.reads(server) < Protocol::V11 {
-            link.note_answer();
-        }
         let Some(Report { probe, open, sending }) = report else { return };
+        link.note_answer();
         // The margin allows for networks that reorder messages.
         let margin = u64::try_from(link.interval.as_nanos()).unwrap_or(u64::MAX);
         let before = Instant::from_nanos(probe.sent.saturating_sub(margin));
@@ -182,7 +146,9 @@ impl Agent {
                 continue;
             }
             lictor_base::reached!("a server reports that it does not have a forwarded call");
-            if self.may_resend(open, attempt) {
+            // A server keeps the reply to a completed keyring change.
+            let request = &open.call.request;
+            if attempt.is_inquiry || request.is_idempotent() || request.changes_keyring() {
                 self.send_forward(ticket);
             } else {
                 self.withdraw(ticket);

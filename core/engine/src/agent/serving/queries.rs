@@ -8,11 +8,10 @@ use crate::peers::rpc::Body;
 use crate::protocol::Protocol;
 
 impl Agent {
-    /// Returns the server that gets this client agent's queries, if it supports the protocol `needed`.
-    pub(in crate::agent) fn server_to_query(&self, needed: Protocol) -> Option<PeerId> {
+    /// Returns the server that gets this client agent's queries.
+    pub(in crate::agent) fn server_to_query(&self) -> Option<PeerId> {
         let router = &self.membership.router;
-        let server = router.leader().map(|leader| leader.id).or_else(|| router.relay());
-        server.filter(|id| self.cx.reads(*id) >= needed)
+        router.leader().map(|leader| leader.id).or_else(|| router.relay())
     }
 
     pub(in crate::agent) fn send_query(&mut self, server: PeerId, query: &Signal) {

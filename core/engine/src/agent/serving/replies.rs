@@ -14,7 +14,6 @@ use crate::peers::link::{Chunk, Signal};
 use crate::peers::packet::Notes;
 use crate::peers::reply_size;
 use crate::peers::rpc::{Body, ForwardOutcome};
-use crate::protocol::Protocol;
 use crate::rare::Choice;
 
 impl Agent {
@@ -22,25 +21,16 @@ impl Agent {
     pub(in crate::agent) fn send_reply(&mut self, to: Caller, reply: Reply, notes: Notes) -> usize {
         let Caller::Peer { knows, .. } = to else { return 0 };
         let (reply, size) = resend::fit(reply, knows);
-        let takes_chunks = knows.min(self.cx.config.protocol) >= Protocol::V11;
-        let is_rare = takes_chunks && size > 0 && self.cx.chooses_rarely(&mut self.rng, Choice::ChunkReply);
+        let is_rare = size > 0 && self.cx.chooses_rarely(&mut self.rng, Choice::ChunkReply);
         let is_long = reply.as_ref().is_ok_and(Response::is_long);
         let is_large = size > CHUNK_BYTES;
-        // An agent without chunks gets no keepalives, so the result of its write must not wait.
-        let is_upload =
-            if takes_chunks { is_large || is_long || is_rare } else { is_large && reply_size::is_of_read(&reply) };
-        if !is_upload {
+        if !(is_large || is_long || is_rare) {
             self.transmit_reply(to, reply, notes, None);
             return size;
         }
 
-        let delivery = if !takes_chunks {
-            Delivery::Whole
-        } else if (is_long && is_large || is_rare) && self.cx.config.limits.offload_rows.is_some() {
-            Delivery::Offloaded
-        } else {
-            Delivery::Inline
-        };
+        let is_offloaded = (is_long && is_large || is_rare) && self.cx.config.limits.offload_rows.is_some();
+        let delivery = if is_offloaded { Delivery::Offloaded } else { Delivery::Inline };
         let chunk_bytes = if is_rare { (size / 20).clamp(32, CHUNK_BYTES) } else { CHUNK_BYTES };
         let transfer = self.rng.u64();
         self.add_upload(NewUpload { to, transfer, notes, size, chunk_bytes, delivery }, reply);
@@ -84,11 +74,9 @@ impl Agent {
 
     /// Starts the replies whose turn has come.
     pub(super) fn start_uploads(&mut self) {
-        while let Some((NewUpload { to, notes, size, delivery, .. }, reply)) = self.calls.uploads.next_turn(self.cx.now)
-        {
+        while let Some((NewUpload { to, size, delivery, .. }, reply)) = self.calls.uploads.next_turn(self.cx.now) {
             let own_bytes = reply_size::without_shared_values(&reply, size);
             match delivery {
-                Delivery::Whole => self.transmit_reply(to, reply, notes, None),
                 Delivery::Inline => self.send_first_chunks(to, layout::encode_rope(&reply, own_bytes)),
                 Delivery::Offloaded => self.cx.output(Output::Background(BackgroundTask::encode(reply, own_bytes))),
             }

@@ -12,12 +12,10 @@ use crate::agent::Agent;
 use crate::agent::calls::resend::{Attempt, CONGESTION};
 use crate::agent::calls::target::Target;
 use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
-use crate::api::caveat::Caveat;
 use crate::api::{Error, Response};
 use crate::id::{CallId, PeerId, Ticket};
 use crate::peers::link::{Staleness, Verdict};
 use crate::peers::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
-use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
 impl Agent {
@@ -57,14 +55,8 @@ impl Agent {
             }
             ForwardOutcome::Reply(mut reply) => {
                 if open.call.request.is_harmless() && reply.as_ref().is_err_and(Error::is_outcome_unknown) {
-                    // Older servers report a lost read like a lost write.
+                    // A read has no outcome that could be unknown.
                     reply = Err(self.lost_contact(&open.call));
-                }
-                if open.needs_instances()
-                    && matches!(reply, Ok(Response::ServiceNames(_)))
-                    && self.ignores_services_filter(from)
-                {
-                    reply = reply.map(|names| Caveat::Unfiltered.attach(names));
                 }
                 if attempt.term.is_none()
                     && verdict.is_none()
@@ -228,8 +220,7 @@ impl Agent {
         router.deprioritize(to);
         let has_id = open.write.is_some();
         // If this agent's own link is congested, moving the call would only add another reply to the queue.
-        if self.cx.reads(to) >= Protocol::V11
-            && let Some(link) = self.calls.links.get_mut(to)
+        if let Some(link) = self.calls.links.get_mut(to)
             && !router.prefer_responsive(*link.searching_since.get_or_insert(now))
         {
             for id in router.poll_leader_query(now, config.raft.heartbeat_interval) {

@@ -40,10 +40,11 @@ impl Agent {
         if had_no_effect {
             open.write = None;
             self.calls.write_ids.release(id);
-            if verdict == Some(Verdict::Unsupported) {
-                self.calls.write_ids.note_unsupported(now, id);
-            }
-            return if now < give_up { self.restart(ticket) } else { self.calls.reply(ticket, Err(Error::NoLeader)) };
+            return match verdict {
+                _ if give_up <= now => self.calls.reply(ticket, Err(Error::NoLeader)),
+                Some(Verdict::Unsupported) => self.hold(ticket),
+                _ => self.restart(ticket),
+            };
         }
 
         if give_up <= now {

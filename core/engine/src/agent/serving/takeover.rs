@@ -6,7 +6,6 @@ use crate::agent::leadership::takeovers::{self, Decision, TakeoverContext};
 use crate::api::{Error, Request, catalog, session};
 use crate::id::Ticket;
 use crate::peers::link::{Author, Sender, Signal};
-use crate::protocol::Protocol;
 use crate::state::store::Command;
 use crate::time::Instant;
 
@@ -81,7 +80,7 @@ impl Agent {
     }
 }
 
-/// Returns the signal that tells a server where a forwarded call comes from. The server reads the protocol `supported`.
+/// Returns the signal that tells a server where a forwarded call comes from.
 ///
 /// A follower names the sender of what it relays. Otherwise the leader would take a newcomer's request for that of the
 /// follower's own client.
@@ -89,13 +88,12 @@ pub(super) fn signal_of_author(
     author: Option<&Author>,
     caller: Caller,
     request: &Request,
-    supported: Protocol,
     is_for_own_leader: bool,
 ) -> Option<Signal> {
     match (author, request) {
-        (Some(Author::Agent(sender)), _) if supported >= Protocol::V14 => Some(Signal::OwnWrite(*sender)),
+        (Some(Author::Agent(sender)), _) => Some(Signal::OwnWrite(*sender)),
         (_, Request::Catalog(catalog::Request::Register(_)) | Request::Session(session::Request::Create(_)))
-            if supported >= Protocol::V13 && is_for_own_leader =>
+            if is_for_own_leader =>
         {
             local_sender(caller).map(Signal::Relayed)
         }

@@ -27,10 +27,6 @@ impl Agent {
     pub(super) fn serve_write(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.current(ticket) else { return };
         match &open.call.request {
-            // Refuse early, because preparing some writes has side effects.
-            _ if open.write.is_some() && self.store.protocol() < Protocol::V11 => {
-                self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
-            }
             _ if open.is_report => self.propose_report(ticket, &open.call.clone(), authority),
             Request::Operator(operator::Request::AddPeer { id, address }) => self.add_peer(ticket, *id, *address),
             Request::Operator(operator::Request::RemovePeer(peer)) => self.remove_peer(ticket, peer.clone()),
@@ -110,9 +106,6 @@ impl Agent {
     fn serve_auth(&mut self, ticket: Ticket) {
         let Some(OpenCall { call, opened, .. }) = self.calls.current(ticket) else { return };
         let Request::Acl(acl::Request::Auth(change)) = &call.request else { return };
-        if self.store.protocol() < Protocol::V10 {
-            return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
-        }
 
         let stamp = Stamp::new(self.rng.uuid(), self.cx.config.time_of_day(self.cx.now));
         match self.logins.prepare(&mut self.cx, &self.store, (change, *opened), stamp) {
@@ -137,7 +130,7 @@ impl Agent {
     pub(super) fn share_keys(&mut self) {
         if let Some(keys) = self.logins.keys.take_unshared()
             && self.raft.is_leader()
-            && self.store.protocol() >= Protocol::V11
+            && self.store.protocol() >= Protocol::FLOOR
         {
             let stamp = Stamp::new(uuid::Uuid::nil(), self.cx.config.time_of_day(self.cx.now));
             let command = Box::new(AuthCommand::ShareKeys(keys));
@@ -159,12 +152,7 @@ impl Agent {
 
     /// Validates a write and appends its command to the log.
     fn propose(&mut self, ticket: Ticket, authority: &Authority) {
-        let Some(open) = self.calls.current_mut(ticket) else { return };
-        if self.store.protocol() < Protocol::V10 && authorize::stores_command_rules(&open.call.request) {
-            return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
-        }
-
-        open.call.request.fit(self.store.protocol());
+        let Some(open) = self.calls.current(ticket) else { return };
         let request = &open.call.request;
         // Coordinates are advisory, so the leader acknowledges them at once and writes them in batches.
         if let Request::Coordinate(coordinate::Request::Update(update)) = request
@@ -232,9 +220,6 @@ impl Agent {
         let write = self.calls.get(ticket).and_then(|open| open.write.as_ref());
         let settled_id = write.filter(|write| write.is_settling).map(|write| write.id);
         if let Some(&Tracked { id, is_settling, .. }) = write {
-            if self.store.protocol() < Protocol::V11 {
-                return self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
-            }
             // An attempt that arrives after its own settlement must not take effect.
             let is_late =
                 !is_settling && (self.calls.settling.contains(&id) || self.store.results.outcome(id).is_some());

@@ -6,7 +6,6 @@ use crate::agent::Agent;
 use crate::api::history::{Answer, Request, Scope};
 use crate::api::{self, ReadMeta, Reply, Response};
 use crate::id::Ticket;
-use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::{Command, history};
@@ -74,7 +73,7 @@ impl Agent {
     /// Converts the response to a write of keys into one that also reports the loss of history.
     #[cold]
     pub(in crate::agent) fn report_discarded_history(&self, ticket: Ticket, response: Response) -> Response {
-        let open = self.calls.get(ticket).filter(|_| self.cx.config.protocol >= Protocol::V11);
+        let open = self.calls.get(ticket);
         let outcome = match (open.map(|open| &open.call.request), response) {
             (Some(api::Request::Kv(_) | api::Request::History(_)), Response::Done(true)) => None,
             (Some(_), Response::Txn(outcome)) => Some(outcome),

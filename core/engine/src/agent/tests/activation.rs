@@ -7,15 +7,39 @@ use crate::api::Response;
 use crate::config::Config;
 use crate::disk::file::FileName;
 use crate::disk::wal;
+use crate::id::{Index, Term};
 use crate::io::Input;
 use crate::protocol::Protocol;
+use crate::raft::{Entry, HardState, Payload};
 use crate::recovery::{self, Recovered};
+use crate::state::store::Command;
 
 /// The files of a cluster's only server.
 #[derive(Clone, Default)]
 struct Disk(BTreeMap<FileName, Vec<u8>>);
 
 impl Disk {
+    /// Returns the disk of a server whose active protocol is `protocol`, which may be below the floor.
+    fn at(protocol: Protocol) -> Self {
+        if protocol >= Protocol::FLOOR {
+            return Self::default().run(protocol);
+        }
+
+        let members = config(1).bootstrap.unwrap();
+        let upgrade =
+            (protocol > Protocol::BASE).then(|| Payload::Command(Command::Upgrade { to: protocol }.encode().0));
+        let payloads = std::iter::once(Payload::Configuration(members)).chain(upgrade);
+        let entries: Vec<Entry> =
+            (1..).zip(payloads).map(|(index, payload)| Entry { index: Index(index), term: Term(1), payload }).collect();
+        let state = HardState { term: Term(1), commit: Index(entries.len() as u64), ..HardState::default() };
+        let mut writer = wal::Writer::with_options(&wal::Recovered::default(), wal::Options::default());
+        writer.raise(protocol);
+
+        let mut server = Driver::start(config(0), Recovered::default());
+        writer.write(writer.last_seq(), Some(state), None, &entries).ops.iter().for_each(|op| server.change_file(op));
+        Self(server.files)
+    }
+
     fn recover(&mut self) -> Recovered {
         recovery::recover(&mut self.0).unwrap()
     }
@@ -61,16 +85,20 @@ fn limited_to(protocol: Protocol) -> Config {
 
 /// Returns all protocol versions, so that these tests cover a new one without a change.
 fn protocols() -> impl Iterator<Item = Protocol> {
-    (Protocol::V7.0..=Protocol::NEWEST.0).map(Protocol)
+    (Protocol::BASE.0..=Protocol::NEWEST.0).map(Protocol)
+}
+
+fn runnable() -> impl Iterator<Item = Protocol> {
+    protocols().filter(|protocol| *protocol >= Protocol::FLOOR)
 }
 
 fn upgrades() -> impl Iterator<Item = (Protocol, Protocol)> {
-    protocols().flat_map(|to| protocols().filter(move |from| *from < to).map(move |from| (from, to)))
+    runnable().flat_map(|to| protocols().filter(move |from| *from < to).map(move |from| (from, to)))
 }
 
 #[test]
 fn log_of_a_server_under_max_protocol_keeps_that_version() {
-    for protocol in protocols() {
+    for protocol in runnable() {
         let recovered = Disk::default().run(protocol).run(protocol).recover();
         assert_eq!(recovered.log.protocol(), protocol);
         assert_eq!(recovered.protocol(), protocol);
@@ -80,7 +108,7 @@ fn log_of_a_server_under_max_protocol_keeps_that_version() {
 #[test]
 fn activation_that_begins_a_term_marks_the_log() {
     for (from, to) in upgrades() {
-        let mut disk = Disk::default().run(from).run(to);
+        let mut disk = Disk::at(from).run(to);
         assert_eq!(disk.recover().log.protocol(), to, "after an upgrade from protocol {from}");
         disk.assert_refuses_protocols_below(to);
     }
@@ -89,7 +117,7 @@ fn activation_that_begins_a_term_marks_the_log() {
 #[test]
 fn unmarked_log_refuses_a_lower_max_protocol_and_gets_its_mark() {
     for (from, to) in upgrades() {
-        let before = Disk::default().run(from);
+        let before = Disk::at(from);
         let mut unmarked = before.clone().run(to).with_header_of(&before);
         assert_eq!(unmarked.recover().log.protocol(), from);
 

@@ -12,7 +12,6 @@ use crate::io::{BackgroundTask, FileOp, Incoming, Input, Job, JobOutcome, Outgoi
 use crate::peers::packet::Packet;
 use crate::peers::rpc::{Body, Envelope, Forward};
 use crate::peers::wire;
-use crate::protocol::Protocol;
 use crate::raft::{Configuration, Message, MessageKind};
 use crate::recovery::Recovered;
 use crate::time::{Duration, Instant};
@@ -39,8 +38,6 @@ pub(in crate::agent) fn config(servers: u64) -> Config {
 pub(in crate::agent) struct Driver {
     pub(in crate::agent) agent: Agent,
     pub(in crate::agent) now: Instant,
-    /// The newest protocol that the other agents support. By default, it is the agent's own.
-    pub(in crate::agent) peer_protocol: Protocol,
     /// Whether the disk has space for reservations.
     pub(in crate::agent) has_space: bool,
     /// Selects the file tasks that wait in `jobs`. All other file tasks complete at once.
@@ -63,7 +60,6 @@ impl Driver {
     /// Starts an agent, and leaves its first batch open.
     pub(in crate::agent) fn start(config: Config, recovered: Recovered) -> Self {
         Self {
-            peer_protocol: config.protocol,
             agent: Agent::start(config, 7, recovered, Instant::ZERO),
             now: Instant::ZERO,
             has_space: true,
@@ -228,7 +224,7 @@ impl Driver {
     /// and log as the agent, once the log has an ID.
     pub(in crate::agent) fn hear(&mut self, from: u64, body: Body) {
         let cx = &self.agent.cx;
-        let has_header = self.peer_protocol >= Protocol::V11 && cx.header.log.is_some();
+        let has_header = cx.header.log.is_some();
         let header = has_header.then(|| Box::new(cx.header.clone()));
         let envelope = Envelope {
             from: PeerId::numbered(from),
@@ -236,8 +232,8 @@ impl Driver {
             address: address(from),
             cluster: wire::cluster_tag(&cx.config.datacenter),
             body,
-            knows: self.peer_protocol,
-            reads: self.peer_protocol.min(cx.config.protocol),
+            knows: cx.config.protocol,
+            reads: cx.config.protocol,
         };
         self.handle(Packet { envelope, header });
     }

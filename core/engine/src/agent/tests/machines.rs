@@ -93,7 +93,7 @@ fn new_leader_proposes_its_own_node_once_it_has_caught_up() {
     let mut store = Store::default();
     let (holders, restored) = (NameHolders::default(), RestoredNodes::default());
     let (mut leadership, raft) = (Leadership::default(), leading(&members));
-    leadership.become_leader(&cx, Protocol::default());
+    leadership.become_leader(&cx, Protocol::BASE);
     assert_eq!(
         leadership.reconcile(
             &mut cx,

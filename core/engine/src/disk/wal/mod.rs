@@ -227,7 +227,7 @@ impl Default for Segment {
 
 impl Segment {
     fn new(number: u64, first_seq: WriteSeq, reserved: u64) -> Self {
-        Self { number, first_seq, used: 0, reserved, last_index: Index(0), protocol: Protocol::default() }
+        Self { number, first_seq, used: 0, reserved, last_index: Index(0), protocol: Protocol::BASE }
     }
 
     fn name(&self) -> crate::disk::file::FileName {

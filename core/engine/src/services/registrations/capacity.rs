@@ -40,11 +40,7 @@ pub(super) enum OmittedChecks {
 impl Registrations {
     /// Returns the memory that counts towards the limit.
     pub(crate) fn counted_bytes(&self) -> usize {
-        self.peak(self.registry.size())
-    }
-
-    fn peak(&self, size: Size) -> usize {
-        size.peak(self.paging.is_supported != Some(false))
+        self.registry.size().peak()
     }
 
     /// Checks that a service and its checks fit in place of those with the same IDs.
@@ -104,7 +100,7 @@ impl Registrations {
         let Some(limit) = self.capacity.limit.map(|limit| limit.saturating_sub(self.capacity.lent)) else {
             return Ok(());
         };
-        let needed = self.peak(size);
+        let needed = size.peak();
         let growth = needed.saturating_sub(self.counted_bytes());
         if growth == 0 || needed <= limit || growth <= SMALL_EDIT_BYTES && self.fits_reserve(size) {
             return Ok(());
@@ -115,7 +111,7 @@ impl Registrations {
     }
 
     fn fits_reserve(&self, size: Size) -> bool {
-        self.capacity.limit.is_none_or(|limit| self.peak(size) <= limit.saturating_add(limit / RESERVE_DIVISOR))
+        self.capacity.limit.is_none_or(|limit| size.peak() <= limit.saturating_add(limit / RESERVE_DIVISOR))
     }
 
     /// Returns an output or a maintenance reason that replaces `old`, and shortens it if it does not fit. Refusing the

@@ -284,11 +284,7 @@ impl Registrations {
     }
 
     fn registration(&self, service: Option<Service>, checks: Vec<Check>) -> Request {
-        let node = match (self.sync.node(), &self.catalog_node) {
-            (NodeRow::Repeat, Some(in_catalog)) => Node::clone(in_catalog),
-            _ => self.node.clone(),
-        };
-        let registration = Box::new(Registration { node, service, checks });
+        let registration = Box::new(Registration { node: self.node.clone(), service, checks });
         match self.sync.node() {
             NodeRow::Keep => catalog::Request::RegisterKeepingNode(registration).into(),
             _ => catalog::Request::Register(registration).into(),

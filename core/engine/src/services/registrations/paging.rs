@@ -17,8 +17,6 @@ const LARGE_BYTES: usize = 4 << 20;
 /// The state of comparisons in pages.
 #[derive(Debug, Default)]
 pub(super) struct Paging {
-    /// Whether all known servers can send pages, or `None` if the agent has not reported that.
-    pub(super) is_supported: Option<bool>,
     /// Whether the catalog may have large rows of this node, even if their registrations are gone.
     pub(super) is_catalog_large: bool,
     /// The rows of the latest comparison, if it uses pages and has not finished.
@@ -45,19 +43,18 @@ impl Paging {
 
 impl Registrations {
     /// Returns whether comparisons should use pages.
-    pub(crate) const fn needs_pages(&self) -> bool {
+    const fn needs_pages(&self) -> bool {
         self.paging.is_catalog_large || self.registry.size().whole_comparison() > LARGE_BYTES
     }
 
-    /// Records whether the servers can send pages. The agent calls this in every batch while pages are needed.
-    pub(crate) const fn note_page_support(&mut self, is_supported: bool) {
-        self.paging.is_supported = Some(is_supported);
-        self.paging.is_catalog_large = true;
+    /// Records whether the registrations are large, because their rows outlast them. The agent calls this in every batch.
+    pub(crate) const fn note_size(&mut self) {
+        self.paging.is_catalog_large = self.needs_pages();
     }
 
     /// Sends the two reads that begin a comparison, under these request numbers.
     pub(super) fn begin_reads(&mut self, [services, checks]: [u64; 2]) {
-        let uses_pages = self.needs_pages() && self.paging.is_supported == Some(true);
+        let uses_pages = self.needs_pages();
         self.paging.received = uses_pages.then(Received::default);
 
         for (number, request) in [(services, self.services_request()), (checks, self.checks_request())] {
@@ -77,11 +74,6 @@ impl Registrations {
     /// Handles the answer to the read `number`. Returns all rows of that read, or `None` if another page follows.
     pub(super) fn collect_rows(&mut self, now: Instant, number: u64, mut answer: ReadAnswer) -> Option<ReadAnswer> {
         let Some(mut received) = self.paging.received.take() else { return Some(answer) };
-        if self.paging.is_supported != Some(true) {
-            // The comparison began before the servers were known. An old server would send all rows for each page.
-            self.sync.handle_new_token(now);
-            return None;
-        }
 
         let next = match &mut answer {
             ReadAnswer::Services(None) => None,

@@ -9,7 +9,7 @@ use super::item::Item;
 use super::sync::{MAX_WRITE_BYTES, MAX_WRITE_CHECKS, NodeRow, Write};
 use super::{InternalOutput, RegistrationEvent, Registrations};
 use crate::api::catalog::Check;
-use crate::api::{Error, Reply, Response};
+use crate::api::{Reply, Response};
 use crate::peers::wire;
 use crate::time::Instant;
 
@@ -71,8 +71,8 @@ impl Registrations {
     pub(super) fn handle_reported(&mut self, now: Instant, write: &Write, reply: Reply) {
         match reply {
             Ok(Response::Done(true)) => return self.sync.waits.handle_written(&write.items, now.since(write.since)),
-            // The checks are not in the catalog, or the servers are too old. The refusal of their token is logged already.
-            Ok(_) | Err(Error::NotYet { .. }) => {}
+            // The checks are not in the catalog. The refusal of their token is logged already.
+            Ok(_) => {}
             Err(error) => {
                 let what = "check results sent with the agent's token".to_owned();
                 let retry_in = self.sync.next_comparison().since(now);

@@ -93,11 +93,9 @@ impl Size {
         (self.services + self.checks) / 5 * 6
     }
 
-    /// Returns the most memory that the registrations need at any time. `has_pages` says whether comparisons can read the
-    /// catalog in pages.
-    pub(super) fn peak(self, has_pages: bool) -> usize {
-        let lists = if has_pages { self.services.max(self.checks) } else { self.whole_comparison() };
-        self.held + lists.max(self.files)
+    /// Returns the most memory that the registrations need at any time.
+    pub(super) fn peak(self) -> usize {
+        self.held + self.services.max(self.checks).max(self.files)
     }
 
     fn combine(self, other: Self, operation: impl Fn(usize, usize) -> usize) -> Self {

@@ -81,9 +81,6 @@ pub(super) enum NodeRow {
     /// Writing the node's catalog row was denied twice: with the agent's token, and with the token of a service or
     /// check. Later registrations therefore ask the servers to skip the node update.
     Keep,
-    /// The fallback for `Keep` if the active protocol version is too old for it. Each registration includes the node's
-    /// row as it was last read from the catalog, so that the row stays unchanged.
-    Repeat,
 }
 
 /// A write that the servers rejected.
@@ -569,13 +566,11 @@ impl Sync {
             let has_token = has_default_token || !first.token.is_empty();
             return is_denial(error) && has_token && !std::mem::replace(&mut first.uses_own_token, true);
         }
-        let next = match write.node {
-            NodeRow::Refused if is_denial(error) || error.is_over_quota() => NodeRow::Keep,
-            NodeRow::Keep if matches!(error, Error::NotYet { .. }) => NodeRow::Repeat,
-            _ => return false,
-        };
-        if self.node == write.node {
-            self.node = next;
+        if write.node != NodeRow::Refused || !(is_denial(error) || error.is_over_quota()) {
+            return false;
+        }
+        if self.node == NodeRow::Refused {
+            self.node = NodeRow::Keep;
         }
         true
     }

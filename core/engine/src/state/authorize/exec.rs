@@ -3,9 +3,9 @@
 
 use super::lacks;
 use super::need::rule;
+use crate::api::Error;
 use crate::api::exec::{NAMED_EVENT_PREFIX, NAMED_SESSION_PREFIX};
 use crate::api::session::{Behavior, NewSession, Session};
-use crate::api::{Error, Request, acl};
 use crate::id::SessionId;
 use crate::rules::acl::{Authority, JOB_SESSION_TTL, command_of_job_key, command_of_key, service_of_rollout_lock};
 use crate::state::store::Store;
@@ -69,10 +69,4 @@ pub(super) fn rule_for_key(key: &[u8]) -> String {
 pub(super) fn rule_for_event(name: &str) -> String {
     let command = name.strip_prefix(NAMED_EVENT_PREFIX);
     command.map_or_else(|| rule("event", name, "write"), |command| rule("command", command, "write"))
-}
-
-/// Returns whether a request stores rules for named commands. Servers older than protocol 10 cannot parse these rules.
-pub(crate) fn stores_command_rules(request: &Request) -> bool {
-    let Request::Acl(acl::Request::Change(change)) = request else { return false };
-    matches!(&**change, acl::Change::SetPolicy(policy) if policy.rules.syntax.has_command_rules(&policy.rules.text))
 }

@@ -22,7 +22,7 @@ mod txn;
 use std::sync::Arc;
 
 pub(crate) use discovery::unless_blinded;
-pub(crate) use exec::{check_lock, stores_command_rules};
+pub(crate) use exec::check_lock;
 pub(crate) use filter::{
     filter, filter_local, fingerprint, hash_reply, may_read_check, may_read_instance, may_read_target, redact_outcome,
     rules_index, show_query, visible_change,

@@ -101,7 +101,7 @@ impl Targets<'_> {
             0 => {
                 // Older protocols keep the sessions of a node that is deleted by ID, and the model does not reproduce
                 // that.
-                let by_id = !writes && self.store.protocol >= Protocol::V10 && self.rng.one_in(2);
+                let by_id = !writes && self.store.protocol >= Protocol::FLOOR && self.rng.one_in(2);
                 let node = self.changed_node(node);
                 Record::Node(Arc::new(Node { name: if by_id { String::new() } else { name }, modify_index, ..node }))
             }

@@ -190,12 +190,11 @@ impl Traffic for Hostile {
         self.counts.refused += u64::from(is_refusal(&reply));
         self.counts.allowed += u64::from(reply.is_ok() && !is_refusal(&reply));
         match self.comparisons.remove(&call.client) {
-            // A denial names no rule if a secondary's down policy decided it, or if it passed through an old agent.
+            // A denial names no rule if a secondary's down policy decided it.
             Some(_)
                 if exempts(
                     "access/hidden-equals-absent",
-                    matches!(reply, Err(api::Error::PermissionDenied))
-                        && (call.remote.is_some() || Window::of(world, &call).may_lack_fields()),
+                    matches!(reply, Err(api::Error::PermissionDenied)) && call.remote.is_some(),
                 ) => {}
             Some(Comparison::Hidden(absent)) => {
                 self.comparisons.insert(call.client, Comparison::Absent(Box::new(reply)));

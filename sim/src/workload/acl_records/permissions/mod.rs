@@ -272,7 +272,7 @@ impl Workload for Permissions {
             return Ok(());
         }
         world.set_timer(Duration::from_millis(50), 0);
-        let is_upgraded = world.agents().any(|(_, agent)| agent.store().protocol() >= Protocol::V10);
+        let is_upgraded = world.agents().any(|(_, agent)| agent.store().protocol() >= Protocol::FLOOR);
         if !self.open.is_empty() || !is_upgraded || !world.is_calm_since(world.now()) {
             return Ok(());
         }

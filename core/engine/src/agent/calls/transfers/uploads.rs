@@ -17,9 +17,6 @@ use crate::peers::packet::Notes;
 use crate::peers::reply_size;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// How long a [whole](Delivery::Whole) reply counts towards the budget. Its receiver does not acknowledge it.
-const WHOLE_REPLY_TIME: Duration = Duration::from_millis(50);
-
 /// The wait after which a reply's receiver gets a keepalive, and the interval at which that keepalive is repeated.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,8 +27,6 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The way in which a reply is sent once its turn has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    /// In one message, to an agent before protocol 11.
-    Whole,
     /// In chunks, after encoding on the agent's thread.
     Inline,
     /// In chunks, after encoding in a background task.
@@ -114,27 +109,26 @@ impl Uploads {
             progressed: now,
             next_keepalive: now + KEEPALIVE_AFTER,
         };
-        if upload.shows_silence() {
+        if upload.claim.is_some() {
             self.silence.watch(now);
         }
         self.by_caller.insert(about.to, Box::new(upload));
         self.expiry.set(about.to, now + STALL_TIMEOUT);
     }
 
-    fn claim(&mut self, &NewUpload { to, size, delivery, .. }: &NewUpload, reply: &Reply) -> Claim {
+    fn claim(&mut self, &NewUpload { to, size, .. }: &NewUpload, reply: &Reply) -> Claim {
         let is_relayed = self.relayed.contains(&to);
         let encoded = if is_relayed { size } else { reply_size::without_shared_values(reply, size) };
         // The driver holds a copy of each chunk in flight.
         let window = if to.is_remote() { WINDOW as usize * CHUNK_BYTES } else { FIRST_BYTES };
-        let is_whole = delivery == Delivery::Whole;
 
         self.last_claim += 1;
         Claim {
             number: self.last_claim,
             to,
             waiting_bytes: if is_relayed { size } else { reply_size::unencoded(reply, size) },
-            running_bytes: if is_whole { size } else { encoded + size.min(window) },
-            unasked_bytes: if is_whole { 0 } else { size.min(FIRST_BYTES) },
+            running_bytes: encoded + size.min(window),
+            unasked_bytes: size.min(FIRST_BYTES),
         }
     }
 
@@ -144,7 +138,7 @@ impl Uploads {
         upload.claim.is_some_and(|claim| self.schedulers[class_of(upload.about.size)].overflows(&claim))
     }
 
-    /// Returns the next reply to deliver. Pass its encoding to [`start`](Self::start), unless it is sent whole.
+    /// Returns the next reply to deliver. Pass its encoding to [`start`](Self::start).
     pub(crate) fn next_turn(&mut self, now: Instant) -> Option<(NewUpload, Reply)> {
         while let Some(to) = self.small.pop().or_else(|| self.schedulers.iter_mut().find_map(|it| it.start_next(now))) {
             let Some(upload) = self.by_caller.get_mut(&to) else { continue };
@@ -152,9 +146,6 @@ impl Uploads {
             if upload.about.delivery == Delivery::Offloaded {
                 self.unencoded.push_back(to);
                 continue;
-            }
-            if upload.about.delivery == Delivery::Whole {
-                self.expiry.set(to, now + WHOLE_REPLY_TIME);
             }
             return Some((upload.about, upload.reply.take()?));
         }
@@ -226,20 +217,6 @@ impl Uploads {
         overdue.map(|(to, _)| *to).collect()
     }
 
-    /// Handles a forwarded call that may be a resend. Returns whether a waiting reply answers it, and otherwise drops
-    /// any earlier reply. Agents before protocol 11 resend every slow call, which must keep its place.
-    pub(crate) fn absorbs_resend(&mut self, now: Instant, to: Caller) -> bool {
-        self.note_sign_of_life(to);
-        let Some(upload) = self.by_caller.get(&to) else { return false };
-        let is_waiting = upload.about.delivery == Delivery::Whole && !upload.has_turn;
-        if is_waiting {
-            self.expiry.set(to, now + STALL_TIMEOUT);
-        } else {
-            self.remove(to);
-        }
-        is_waiting
-    }
-
     /// Drops a reply and releases its share. Returns its notes.
     pub(crate) fn remove(&mut self, to: Caller) -> Option<Notes> {
         let upload = self.by_caller.remove(&to)?;
@@ -267,7 +244,7 @@ impl Uploads {
         if self.silence.next_check.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        let watched = || self.by_caller.iter().filter(|(_, upload)| upload.shows_silence());
+        let watched = || self.by_caller.iter().filter(|(_, upload)| upload.claim.is_some());
         let receivers = watched().map(|(to, _)| (receiver_of(*to), to.is_remote())).collect();
         let Findings { mut to_ask, silent } = self.silence.check(now, &receivers);
         let asked = watched().filter(|(to, upload)| upload.encoded.is_none() && to_ask.remove(&receiver_of(**to)));
@@ -318,11 +295,6 @@ impl Uploads {
 }
 
 impl Upload {
-    /// Returns whether the reply needs a share, and goes to an agent that would show signs of life meanwhile.
-    fn shows_silence(&self) -> bool {
-        self.claim.is_some() && self.about.delivery != Delivery::Whole
-    }
-
     /// Returns the chunks with these ascending numbers, as far as they exist.
     fn chunks(&mut self, now: Instant, numbers: impl Iterator<Item = u32>) -> Vec<(Chunk, Notes)> {
         let Some(encoded) = &self.encoded else { return Vec::new() };

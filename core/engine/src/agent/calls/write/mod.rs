@@ -15,7 +15,6 @@ pub(in crate::agent) use lookahead::Lookahead;
 pub(super) use prepared::check_query;
 pub(super) use session::check_session;
 pub(super) use token::check_token;
-pub(in crate::agent) use token::is_storable;
 
 use crate::agent::leadership::lock_delays::LockDelays;
 use crate::api::kv::Key;

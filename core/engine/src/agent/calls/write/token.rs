@@ -13,10 +13,6 @@ use crate::state::store::acl::{Command as Change, Stamp};
 /// The maximum size of a token in bytes: the limit for its rules, plus ample space for its ID and name.
 const TOKEN_BYTES: usize = MAX_RULES_BYTES + (4 << 10);
 
-/// The maximum size of a replicated token in bytes. A replicated token includes the rules of all its policies, and must
-/// fit in one log entry.
-const REPLICATED_TOKEN_BYTES: usize = 1 << 20;
-
 /// Rejects a token or login that is too large. This check runs before the request is routed.
 pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
     if let Request::Auth(change) = request
@@ -31,15 +27,6 @@ pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
         _ => return Ok(()),
     };
     Err(Error::TokenTooLarge { limit })
-}
-
-/// Returns whether a replicated token can safely be written to this datacenter's log. Checks the token's ID, size and
-/// rules, in case the source datacenter did not validate them.
-pub(crate) fn is_storable(token: &Token) -> bool {
-    let is_named = !token.id.is_empty() && !is_built_in(&token.id);
-    let limit = if token.details.is_some() { REPLICATED_TOKEN_BYTES } else { TOKEN_BYTES };
-    let is_small = token.rules.len() <= MAX_RULES_BYTES && wire::size(token) <= limit;
-    is_named && is_small && Policy::parse_as(&token.rules, token.syntax).is_ok()
 }
 
 /// Returns whether a request needs a randomly generated ID for a new ACL object.

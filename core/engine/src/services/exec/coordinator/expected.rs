@@ -22,7 +22,7 @@ use crate::api::catalog::{self, Filter};
 use crate::api::health::{self, ANY, CRITICAL, SERF_CHECK_ID};
 use crate::api::{ReadOptions, Request, Response};
 use crate::config::EXEC_TAG;
-use crate::protocol::{PROTOCOL_TAG, Protocol};
+use crate::peers::floor::is_too_old;
 use crate::services::event::{Audience, Target};
 use crate::services::exec::layout::CommandSpec;
 
@@ -54,7 +54,7 @@ pub(super) struct Lookup {
     selection: Option<Selection>,
     /// The nodes that `selection` has selected, once they are known.
     selected: Option<BTreeSet<String>>,
-    /// Whether the job skips agents older than protocol 10.
+    /// Whether the job skips Consul's agents, and agents below the floor.
     needs_new_agents: bool,
     /// Whether the job runs a named command.
     is_named: bool,
@@ -212,9 +212,8 @@ impl Lookup {
 
     fn add_member(&mut self, member: &agent::Member) {
         let (name, tag) = (&member.name, |key: &str| member.tags.get(key).map(String::as_str));
-        let is_old = tag(PROTOCOL_TAG)
-            .and_then(|version| version.parse().ok())
-            .is_none_or(|version| Protocol(version) < Protocol::V10);
+        // This includes the agents of Consul, which have no version tag.
+        let is_old = is_too_old(&member.tags);
         let reason = match member.status {
             MemberStatus::Alive if tag(EXEC_TAG) == Some("0") => Some(SkipReason::Disabled),
             MemberStatus::Alive => (is_old && self.needs_new_agents).then_some(SkipReason::Unable),

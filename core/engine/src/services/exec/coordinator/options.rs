@@ -218,14 +218,14 @@ impl Options {
         }
     }
 
-    /// Returns the job's extension fields, which older agents ignore. `details` asks each agent to report a detailed
+    /// Returns the job's extension fields, which Consul's agents ignore. `details` asks each agent to report a detailed
     /// result.
     pub(super) fn extensions(&self, details: bool) -> Extensions {
         let health = self.wait_healthy.map(|limit| HealthGate { service: self.service_name.clone(), limit });
         Extensions { details, timeout: self.timeout, health }
     }
 
-    /// Returns whether the job requires agents with protocol 10 or later.
+    /// Returns whether the job has features that Consul's agents lack.
     pub(super) const fn needs_new_agents(&self, command: &CommandSpec) -> bool {
         matches!(command, CommandSpec::Named { .. }) || self.timeout.is_some() || self.wait_healthy.is_some()
     }
