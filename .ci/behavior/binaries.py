@@ -39,15 +39,15 @@ def identify(path: Path) -> Binary:
     return Binary(path, described["Lictor"]["Version"], described["Lictor"]["Protocol"], described["Revision"])
 
 
-def last_releases(released: Path, count: int) -> list[Path]:
-    """Returns the packed binaries of the last releases in the table of `released/README.md`, oldest first."""
+def last_release(released: Path) -> Path:
+    """Returns the packed binary of the last release in the table of `released/README.md`."""
     rows = re.findall(
         r"^\| `([0-9a-f]{7,40})` \| (\d+)\.(\d+)\.(\d+) \|", (released / "README.md").read_text(), re.MULTILINE
     )
-    rows.sort(key=lambda row: [int(number) for number in row[1:]])
-    if len(rows) < count:
-        raise SystemExit(f"{released}/README.md lists fewer than {count} releases")
-    return [released / row[0] / "lictor.xz" for row in rows[-count:]]
+    if not rows:
+        raise SystemExit(f"{released}/README.md lists no release")
+    commit: str = max(rows, key=lambda row: [int(number) for number in row[1:]])[0]
+    return released / commit / "lictor.xz"
 
 
 def unpack(packed: Path, folder: Path) -> Binary:

@@ -1,4 +1,4 @@
-"""Derives command lines from the help of all binaries."""
+"""Derives command lines from the help of both binaries."""
 
 from collections.abc import Iterator
 
@@ -29,7 +29,7 @@ def command_probes(usages: list[Usage], gaps: list[str]) -> Iterator[Probe]:
         shared = {option.name for option in run if not option.is_supported or option.name == "-meta"}
         run = [it for it in run if it.name not in shared or tried.setdefault((family, it.name), name) == name]
         variations = [found for option in run for found in variations_of(name, recipe, option, gaps)]
-        # An option that only some binaries have would make the whole group fail on the others.
+        # An option that only one binary has would make the whole group fail on the other.
         common = [option for option in run if all(option.name in usage.get(name, options) for usage in usages)]
         neutral = tuple(found for option in common for found in neutral_variations_of(option, recipe))
         narrow = ["app", "services"] if "-token" in options else []

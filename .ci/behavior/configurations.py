@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from binaries import Binary
+from findings import Finding
 from setting_values import ANY_VALUES, BASE, STARTS, edge_values, typical_value, write_files
 from shared import Json, wait_for
 from tables import Setting
@@ -43,17 +44,10 @@ Trial = Callable[[Binary, Configuration], tuple[bool, str]]
 
 
 @dataclass(frozen=True)
-class Refusal:
-    release: Binary
-    request: str
-    message: str
-
-
-@dataclass(frozen=True)
 class Outcome:
     # The number of assignments that a release accepted.
     accepted: int
-    refusals: list[Refusal]
+    refusals: list[Finding]
 
 
 def write_configuration(configuration: Configuration) -> list[str]:
@@ -125,12 +119,10 @@ def compare(trial: Trial, verb: str, release: Binary, new: Binary, configuration
         raise RuntimeError(f"{release.path} refuses the base configuration: {trial(release, ())[1]}")
     accepted = [part for tried in configurations if tried for part in accepted_parts(trial, release, tried)]
     refused = dict.fromkeys(found for part in accepted for found in refused_parts(trial, release, new, part))
-    refusals = [
-        Refusal(
-            release, f"lictor {verb} with {' '.join(map(str, part))}", trial(new, part)[1].strip().rpartition("\n")[2]
-        )
-        for part in refused
-    ]
+    refusals = []
+    for part in refused:
+        error = trial(new, part)[1].strip().rpartition("\n")[2]
+        refusals.append(Finding(f"lictor {verb} with {' '.join(map(str, part))}", "", f"is refused: {error}"))
     return Outcome(sum(map(len, accepted)), refusals)
 
 
@@ -138,32 +130,29 @@ def assign(setting: Setting, value: Json) -> Assignment:
     return Assignment(setting.name, json.dumps(value))
 
 
-def check_validation(releases: list[Binary], new: Binary, settings: list[Setting]) -> list[Outcome]:
+def check_validation(release: Binary, new: Binary, settings: list[Setting]) -> Outcome:
     """Validates each key with a typical value, with edge values, and with any value if a release ignores the key."""
     write_files(new)
     keys = [setting for setting in settings if not setting.name.startswith("-")]
     typed = [setting for setting in keys if setting.kind]
-    outcomes = []
-    for release in releases:
-        batches: dict[object, list[Assignment]] = defaultdict(list)
-        for number, setting in enumerate(typed):
-            # Neighbors go to different batches, so that a setting cannot come to depend on a related one unnoticed.
-            batches[number % TYPICAL_BATCHES].append(assign(setting, typical_value(setting)))
-            for position, value in enumerate(edge_values(setting)):
-                batches[setting.section, position].append(assign(setting, value))
-        for setting in keys:
-            if not setting.kind or is_ignored(release, setting):
-                for position, value in enumerate(ANY_VALUES):
-                    batches[setting.section, "any", position].append(assign(setting, value))
-        outcomes.append(compare(validate, "validate", release, new, [tuple(batch) for batch in batches.values()]))
-    return outcomes
+    batches: dict[object, list[Assignment]] = defaultdict(list)
+    for number, setting in enumerate(typed):
+        # Neighbors go to different batches, so that a setting cannot come to depend on a related one unnoticed.
+        batches[number % TYPICAL_BATCHES].append(assign(setting, typical_value(setting)))
+        for position, value in enumerate(edge_values(setting)):
+            batches[setting.section, position].append(assign(setting, value))
+    for setting in keys:
+        if not setting.kind or is_ignored(release, setting):
+            for position, value in enumerate(ANY_VALUES):
+                batches[setting.section, "any", position].append(assign(setting, value))
+    return compare(validate, "validate", release, new, [tuple(batch) for batch in batches.values()])
 
 
 def is_ignored(release: Binary, setting: Setting) -> bool:
     return "ignoring" in validate(release, (assign(setting, typical_value(setting)),))[1]
 
 
-def check_starts(releases: list[Binary], new: Binary, settings: list[Setting]) -> list[Outcome]:
+def check_starts(release: Binary, new: Binary, settings: list[Setting]) -> Outcome:
     """Starts a server with the keys of each section of the reference, and with its options. Also tries `STARTS`."""
     write_files(new)
     batches: dict[object, list[Assignment]] = defaultdict(list)
@@ -174,4 +163,4 @@ def check_starts(releases: list[Binary], new: Binary, settings: list[Setting]) -
         batches[key].append(assign(setting, typical_value(setting)))
     configurations = [tuple(batch) for batch in batches.values()]
     configurations += [tuple(Assignment(name, json.dumps(value)) for name, value in other.items()) for other in STARTS]
-    return [compare(start, "agent", release, new, configurations) for release in releases]
+    return compare(start, "agent", release, new, configurations)

@@ -19,7 +19,6 @@ METHODS = ("GET", "PUT", "POST", "DELETE")
 
 @dataclass(frozen=True)
 class Finding:
-    release: str
     request: str
     token: str
     difference: str
@@ -57,16 +56,14 @@ def compare_transcripts(
         if answer != old[case] and not is_addition(case, old, usage, lacking):
             is_narrow = case.token in (*RULES, "anonymous")
             for difference in differences(old[case], answer, is_narrow=is_narrow):
-                yield Finding(
-                    release.version, unquote(case.request), case.token, difference, max_protocol, case.variation
-                )
+                yield Finding(unquote(case.request), case.token, difference, max_protocol, case.variation)
 
 
-def removed_options(release: Binary, old: Usage, new: Usage) -> Iterator[Finding]:
+def removed_options(old: Usage, new: Usage) -> Iterator[Finding]:
     """Yields the options that have left the help. This also covers the options that are not run."""
     for command, options in old.items():
         for name in options.keys() - new.get(command, {}).keys():
-            yield Finding(release.version, f"lictor {command} -h", "", f"{name} disappears")
+            yield Finding(f"lictor {command} -h", "", f"{name} disappears")
 
 
 def broken_recipes(probes: list[Probe], transcripts: list[Transcript]) -> Iterator[str]:
@@ -79,14 +76,12 @@ def broken_recipes(probes: list[Probe], transcripts: list[Transcript]) -> Iterat
 
 def describe(findings: Iterable[Finding], limit: int) -> Iterator[str]:
     """Yields a paragraph for each request. `limit` bounds its differences, and the requests of one variation."""
-    by_request: dict[tuple[str, str, str], dict[tuple[str, str], set[int | None]]] = defaultdict(
-        lambda: defaultdict(set)
-    )
+    by_request: dict[tuple[str, str], dict[tuple[str, str], set[int | None]]] = defaultdict(lambda: defaultdict(set))
     for finding in findings:
-        key = (finding.release, finding.variation or finding.request, finding.request)
+        key = (finding.variation or finding.request, finding.request)
         by_request[key][finding.difference, finding.token].add(finding.max_protocol)
-    by_variation: dict[tuple[str, str], list[str]] = defaultdict(list)
-    for (release, variation, request), found in by_request.items():
+    by_variation: dict[str, list[str]] = defaultdict(list)
+    for (variation, request), found in by_request.items():
         tokens: dict[str, list[str]] = defaultdict(list)
         for (difference, token), settings in found.items():
             only = "" if None in settings else f" with max_protocol = {min(filter(None, settings))}"
@@ -95,10 +90,8 @@ def describe(findings: Iterable[Finding], limit: int) -> Iterator[str]:
             f"    {difference}" + (f" (token: {', '.join(names)})" if any(names) else "")
             for difference, names in tokens.items()
         ]
-        by_variation[release, variation].append(
-            "\n".join([f"DIFFERS from {release}: {request}", *shorten(lines, limit, "    and {} more")])
-        )
-    for (_, variation), paragraphs in by_variation.items():
+        by_variation[variation].append("\n".join([f"DIFFERS: {request}", *shorten(lines, limit, "    and {} more")]))
+    for variation, paragraphs in by_variation.items():
         yield from shorten(
             paragraphs,
             limit,

@@ -38,11 +38,11 @@ OTHER_DNS_NAMES = (
 )
 
 
-def http_probes(releases: list[Binary], gaps: list[str]) -> Iterator[Probe]:
+def http_probes(release: Binary, gaps: list[str]) -> Iterator[Probe]:
     """Yields the probes of all routes. Adds to `gaps` each route that needs a recipe."""
-    parameters = [*tables.parameters(releases), "unknown"]
+    parameters = [*tables.parameters(release), "unknown"]
     fields = tuple(json.dumps({name: "other"}) for name in [*tables.rejected_fields(), "Unknown"])
-    routes = tables.routes(releases)
+    routes = tables.routes(release)
     gaps += [f"the recipe for {name} matches no route" for name in RECIPES.keys() - set(map(str, routes))]
     for route in routes:
         recipe = recipe_of(route)
@@ -160,10 +160,10 @@ def foreign_groups(route: Route, parameters: list[str]) -> list[tuple[str, ...]]
     ]
 
 
-def dns_questions(releases: list[Binary], gaps: list[str]) -> Iterator[Question]:
+def dns_questions(release: Binary, gaps: list[str]) -> Iterator[Question]:
     """Yields questions for all forms of names. Adds to `gaps` each form that has an unknown placeholder."""
     names = list(OTHER_DNS_NAMES)
-    for form in tables.dns_names(releases):
+    for form in tables.dns_names(release):
         if unknown := set(PLACEHOLDER.findall(form)) - DNS_LABELS.keys():
             gaps.append(f"{form} needs {unknown} in DNS_LABELS of http_probes.py")
         else:

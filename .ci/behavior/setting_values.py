@@ -57,7 +57,7 @@ BY_NAME: dict[str, Json] = {
     r"^checks?": [CHECK],
     r"^watches": [{"type": "key", "key": "app", "args": ["true"]}],
     r"exec\.commands": [{"name": "noop", "args": ["true"]}],
-    r"max[_-]protocol": 11,
+    r"max[_-]protocol": 14,
 }
 BY_TYPE: dict[str, tuple[Json, ...]] = {
     # The typical value comes first, and the edge values follow.
@@ -75,6 +75,8 @@ BY_TYPE: dict[str, tuple[Json, ...]] = {
     # Ignored settings have no type.
     "": (True,),
 }
+# Edge values of single settings, in addition to those of their types.
+OWN_EDGES: dict[str, tuple[Json, ...]] = {"max_protocol": (13,)}
 
 
 def type_of(setting: Setting) -> str:
@@ -95,7 +97,7 @@ def typical_value(setting: Setting) -> Json:
 
 
 def edge_values(setting: Setting) -> tuple[Json, ...]:
-    return BY_TYPE[type_of(setting)][1:]
+    return BY_TYPE[type_of(setting)][1:] + OWN_EDGES.get(setting.name, ())
 
 
 def write_certificates(binary: Binary) -> None:

@@ -1,6 +1,6 @@
 """Reads the product's tables of routes, parameters, DNS names and settings.
 
-The tables of the checkout are merged with those of the releases, so that the removal of a row is noticed too.
+The tables of the checkout are merged with those of the release, so that the removal of a row is noticed too.
 """
 
 import re
@@ -52,9 +52,9 @@ def released_page(release: Binary, path: str) -> str:
         return ""
 
 
-def rows(path: str, releases: Iterable[Binary]) -> Iterator[tuple[str, list[str]]]:
-    """Yields the heading and the cells of each table row on a page, first of the checkout and then of the releases."""
-    for page in [(CHECKOUT / path).read_text(), *(released_page(release, path) for release in releases)]:
+def rows(path: str, release: Binary) -> Iterator[tuple[str, list[str]]]:
+    """Yields the heading and the cells of each table row on a page, first of the checkout and then of the release."""
+    for page in [(CHECKOUT / path).read_text(), released_page(release, path)]:
         heading = ""
         for line in page.splitlines():
             if line.startswith("#"):
@@ -76,10 +76,10 @@ def consul_parameters() -> list[tuple[str, str, list[str]]]:
     ]
 
 
-def routes(releases: Iterable[Binary]) -> list[Route]:
+def routes(release: Binary) -> list[Route]:
     consul = consul_parameters()
     found: dict[tuple[str, str], Route] = {}
-    for heading, cells in rows(HTTP_PAGE, releases):
+    for heading, cells in rows(HTTP_PAGE, release):
         if not (row := ROUTE.fullmatch(cells[0])):
             continue
         template = row[2]
@@ -109,10 +109,10 @@ def without_placeholder(route: str) -> str:
     return re.sub("<[^>]*>", "<>", route)
 
 
-def parameters(releases: list[Binary]) -> list[str]:
+def parameters(release: Binary) -> list[str]:
     """Returns the name of every query parameter that any route implements, refuses or ignores."""
-    names = {name for route in routes(releases) for name in route.parameters}
-    for heading, cells in rows(HTTP_PAGE, releases):
+    names = {name for route in routes(release) for name in route.parameters}
+    for heading, cells in rows(HTTP_PAGE, release):
         if heading == "Parameters":
             names.update(QUOTED.findall(cells[0]))
     for folder in ("http/api/src", "http/server/src"):
@@ -128,15 +128,15 @@ def rejected_fields() -> list[str]:
     return sorted(set(QUOTED.findall(listed)))
 
 
-def dns_names(releases: Iterable[Binary]) -> list[str]:
+def dns_names(release: Binary) -> list[str]:
     """Returns the forms of DNS names, such as `[<tag>.]<service>.service[.<dc>].consul`."""
-    quoted = (name for _, cells in rows("docs/guide/dns.md", releases) for name in QUOTED.findall(cells[0]))
+    quoted = (name for _, cells in rows("docs/guide/dns.md", release) for name in QUOTED.findall(cells[0]))
     return sorted({name for name in quoted if name.endswith("consul")})
 
 
-def settings(releases: Iterable[Binary]) -> list[Setting]:
+def settings(release: Binary) -> list[Setting]:
     found: dict[str, Setting] = {}
-    for heading, cells in rows("docs/reference/configuration.md", releases):
+    for heading, cells in rows("docs/reference/configuration.md", release):
         is_typed = len(cells) == 4
         if (
             is_typed
