@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use lictor_core::case::same_name;
 use api_client::endpoints::agent::Pool;
 use api_client::types::Member;
 
@@ -64,5 +65,5 @@ fn status_of(client: &Client, node: &str) -> Result<Option<&'static str>, Error>
     let lan = client.call(|api| api.agent().members(Pool::Lan))?;
     // Ignore errors, because a client agent has no WAN pool.
     let wan = client.call(|api| api.agent().members(Pool::Wan)).unwrap_or_default();
-    Ok(lan.iter().chain(&wan).find(|member| member.name == node).map(Member::status_name))
+    Ok(lan.iter().chain(&wan).find(|member| same_name(&member.name, node)).map(Member::status_name))
 }

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use lictor_core::case::same_name;
+
 use crate::client::{Client, Options};
 use crate::error::CommandError;
 use crate::help;
@@ -43,7 +45,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     // Look up the services first. If ACLs are disabled, the agent reports success even for an unknown ID.
     let registered = client.call(|api| api.agent().services()).ok();
     for id in ids {
-        let is_same = |other: &str| other.to_lowercase() == id.to_lowercase();
+        let is_same = |other: &str| same_name(other, &id);
         let if_unknown = registered.as_ref().filter(|services| !services.keys().any(|other| is_same(other)));
         let instances = if_unknown.into_iter().flatten().filter(|(_, service)| is_same(&service.service));
         let advice = match instances.map(|(id, _)| one_line(id)).collect::<Vec<_>>().join(", ") {

@@ -13,6 +13,7 @@
 //!
 //! Merging takes the maximum of each part, and the maximum of a set does not depend on the order of its elements.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,6 +21,7 @@ use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use lictor_base::case::without_case;
 use lictor_base::id::{Incarnation, LamportTime};
 use lictor_base::time::{Duration, Instant};
 
@@ -81,7 +83,10 @@ impl Hash for Name {
 
 impl From<&str> for Name {
     fn from(name: &str) -> Self {
-        let lower = name.chars().any(char::is_uppercase).then(|| name.to_lowercase().into());
+        let lower = match without_case(name) {
+            Cow::Owned(lower) => Some(lower.into()),
+            Cow::Borrowed(_) => None,
+        };
         Self { text: name.into(), lower }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::{same_name, without_case};
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERVER_SERVICE};
@@ -55,14 +56,14 @@ pub(super) fn written_nodes(request: &Request) -> Vec<&str> {
 impl Catalog {
     /// Records the nodes that a client's request may create.
     fn note_request(&mut self, request: &Request) {
-        self.registered.extend(written_nodes(request).into_iter().map(str::to_lowercase));
+        self.registered.extend(written_nodes(request).into_iter().map(|node| without_case(node).into_owned()));
         let Request::Txn(txn) = request else { return };
         for op in &txn.ops {
             if let Op::Catalog(CatalogOp { verb: CatalogVerb::Delete | CatalogVerb::DeleteCas, record, .. }) = op
                 && let Record::Check(check) = record
                 && check.id.eq_ignore_ascii_case(SERF_CHECK_ID)
             {
-                self.detached.insert(check.node.to_lowercase());
+                self.detached.insert(without_case(&check.node).into_owned());
             }
         }
     }
@@ -70,7 +71,7 @@ impl Catalog {
     /// Returns whether a client has deleted the `serfHealth` check of a node whose agent gossip has forgotten. Nothing then
     /// distinguishes the node from an external one.
     fn is_detached(&self, node: &str, observer: &Agent) -> bool {
-        let name = node.to_lowercase();
+        let name = without_case(node).into_owned();
         self.agents.contains(&name)
             && self.detached.contains(&name)
             && member_of(observer, node).is_none()
@@ -80,7 +81,7 @@ impl Catalog {
     /// Returns whether `node` is external: a client has registered the node, and no agent has ever had its name. A client
     /// can also [adopt](is_adopted) the node of an agent.
     fn is_external(&self, node: &str, is_adopted: bool) -> bool {
-        let name = node.to_lowercase();
+        let name = without_case(node).into_owned();
         self.registered.contains(&name) && (!self.agents.contains(&name) || is_adopted)
     }
 }
@@ -97,7 +98,7 @@ fn is_adopted(node: &str, observer: &Agent) -> bool {
 
 impl Checker for Catalog {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        self.agents.insert(world.hosts[host].config.name.to_lowercase());
+        self.agents.insert(without_case(&world.hosts[host].config.name).into_owned());
         Ok(())
     }
 
@@ -121,7 +122,7 @@ impl Checker for Catalog {
         members_are_the_servers(world)?;
         let model = &world.record.model;
         let restored = model.restores().iter().flat_map(|index| model.at(*index).nodes());
-        self.registered.extend(restored.map(|node| node.name.to_lowercase()));
+        self.registered.extend(restored.map(|node| without_case(&node.name).into_owned()));
         let agents: Vec<_> = world.agents().map(|(host, agent)| (&world.hosts[host].config, agent)).collect();
         let Some((_, first)) = agents.first() else { return Ok(()) };
         let is_detached = |node: &str| exempts("catalog/no-stale-node", self.is_detached(node, first));
@@ -352,7 +353,7 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
 
 /// Returns whether `node` is the node of `member`. A client can change the case of a node's name.
 fn is_member_of(member: &Member, node: &str) -> bool {
-    member.name.as_str().eq_ignore_ascii_case(node)
+    same_name(member.name.as_str(), node)
 }
 
 /// Returns the member that an agent's gossip lists for `node`.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::same_name;
 use lictor_core::agent::Agent;
 use lictor_core::api::Request;
 use lictor_core::api::catalog::Service;
@@ -209,7 +210,7 @@ impl Checker for Propagation {
     /// Gives anti-entropy the time to undo a client's direct write to an agent's node.
     fn handle_request(&mut self, world: &mut World, _: usize, request: &Request) -> CheckOutcome {
         for node in written_nodes(request) {
-            if let Some(host) = world.hosts.iter().position(|host| host.config.name.eq_ignore_ascii_case(node)) {
+            if let Some(host) = world.hosts.iter().position(|host| same_name(&host.config.name, node)) {
                 self.excuse([host], world.now() + world.hosts[host].config.local.sync_interval * 9 / 4);
             }
         }

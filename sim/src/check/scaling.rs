@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::without_case;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
 use lictor_core::api::{Request, agent};
 use lictor_core::gossip::Status;
@@ -62,7 +63,7 @@ impl Scaling {
         let Some(check) = model.at(index.prev()).check(node, SERF_CHECK_ID) else { return Ok(()) };
         // The node of a replaced machine also goes if no leader has ever met that machine.
         let Some(host) = world.hosts.iter().position(|host| host.config.name == *node) else { return Ok(()) };
-        if model.at(index).node(node).is_some() || !self.released.insert(node.to_lowercase()) {
+        if model.at(index).node(node).is_some() || !self.released.insert(without_case(node).into_owned()) {
             return Ok(());
         }
 
@@ -88,7 +89,7 @@ impl Scaling {
             Request::Agent(agent::Request::ForceLeave { node, .. }) => vec![node.as_str()],
             request => written_nodes(request),
         };
-        self.released.extend(nodes.into_iter().map(str::to_lowercase));
+        self.released.extend(nodes.into_iter().map(|node| without_case(node).into_owned()));
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
+use lictor_base::case::without_case;
 use lictor_types::objects::{Entry, ServiceHealth};
 
 use super::stream::ChangeStream;
@@ -67,7 +68,7 @@ impl Mirror {
 
     /// Returns the instances of a service, sorted by node and ID. `service` is case-insensitive.
     pub fn instances<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a ServiceHealth> + use<'a> {
-        self.services.get(&service.to_lowercase()).into_iter().flat_map(BTreeMap::values)
+        self.services.get(&*without_case(service)).into_iter().flat_map(BTreeMap::values)
     }
 
     fn apply(&mut self, update: &Update) {

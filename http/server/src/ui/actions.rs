@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use lictor_core::case::same_name;
 use lictor_core::api::agent::{self, Member, MemberStatus};
 use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
 use lictor_core::api::health::{CRITICAL, Instance, SERF_CHECK_ID, SERVER_SERVICE};
@@ -37,7 +38,7 @@ enum Owner {
 impl Owner {
     fn of(visitor: Visitor<'_>, node: &str, checks: &[Arc<Check>]) -> Self {
         match checks.iter().find(|check| check.id == SERF_CHECK_ID) {
-            _ if visitor.is_local() && node.eq_ignore_ascii_case(&visitor.ui.options.node) => Self::ThisAgent,
+            _ if visitor.is_local() && same_name(node, &visitor.ui.options.node) => Self::ThisAgent,
             Some(check) if check.status == CRITICAL => Self::FailedAgent,
             Some(_) => Self::OtherAgent,
             None => Self::Catalog,
@@ -78,7 +79,7 @@ impl Target {
 
     fn maintenance_button(&self, reader: &Reader<'_>, checks: &[Arc<Check>]) -> Html {
         let id = self.maintenance_check();
-        if checks.iter().any(|check| check.id.eq_ignore_ascii_case(&id)) {
+        if checks.iter().any(|check| same_name(&check.id, &id)) {
             let effect = format!("Clients will be sent to {} again if its checks pass.", self.label());
             return confirmed(reader.place, "End maintenance", &effect, &self.fields("resume"));
         }
@@ -238,7 +239,7 @@ async fn force_leave(visitor: Visitor<'_>, node: String) -> Result<(), Failure> 
         )));
     }
     let members = Reader::new(visitor).members(false).await?;
-    let Some(member) = members.into_iter().find(|member| member.name.eq_ignore_ascii_case(&node)) else {
+    let Some(member) = members.into_iter().find(|member| same_name(&member.name, &node)) else {
         return Err(conflict(format!(
             "{} is not a cluster member, or your token is not allowed to read that node",
             name(&node)

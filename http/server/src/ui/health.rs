@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lictor_core::case::same_name;
 use lictor_core::api::activity::Activity;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::SERVER_SERVICE;
@@ -57,7 +58,7 @@ impl Status {
     /// Returns the status of a service instance. If a failing check causes that status, also returns the check.
     /// `checks` holds all checks on the instance's node.
     pub(super) fn of_instance<'c>(service: &Service, checks: &'c [Arc<Check>]) -> (Self, Option<&'c Check>) {
-        let is_own = |check: &Check| check.service_id.eq_ignore_ascii_case(&service.id);
+        let is_own = |check: &Check| same_name(&check.service_id, &service.id);
         let deciding = deciding(checks.iter().filter(|check| check.service_id.is_empty() || is_own(check)));
         // A passing node check does not show that a service works, unless the service is the agent itself.
         let is_checked = service.name == SERVER_SERVICE || checks.iter().any(|check| is_own(check));

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use lictor_core::case::without_case;
 use lictor_core::api::catalog::{Check, Node, NodeServices};
 use lictor_core::api::health::{Instance, SERVER_SERVICE};
 use lictor_core::causes::{Fault, summary};
@@ -195,9 +196,9 @@ fn service_table(place: &Place, found: &NodeServices, checks: &[Arc<Check>]) -> 
     // Group the checks by service, so that each service scans only its own checks and the node-level checks.
     let mut by_service: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
     for check in checks {
-        by_service.entry(check.service_id.to_lowercase()).or_default().push(Arc::clone(check));
+        by_service.entry(without_case(&check.service_id).into_owned()).or_default().push(Arc::clone(check));
     }
-    let checks_of = |id: &str| by_service.get(&id.to_lowercase()).map_or(&[][..], Vec::as_slice);
+    let checks_of = |id: &str| by_service.get(&*without_case(id)).map_or(&[][..], Vec::as_slice);
     let mut rated = Vec::new();
     for service in &found.services {
         rated.push((Status::of_instance(service, &[checks_of(""), checks_of(&service.id)].concat()).0, service));

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
+use lictor_core::case::same_name;
 use lictor_core::api::catalog::{Node, Service};
 use lictor_core::api::health::Instance;
 use maud::{Html, html};
@@ -154,7 +155,7 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
         return Ok(Content::missing("service"));
     }
     instances.sort_by_cached_key(status_of);
-    queries.retain(|query| !query.name.is_empty() && query.service.service.eq_ignore_ascii_case(service));
+    queries.retain(|query| !query.name.is_empty() && same_name(&query.service.service, service));
     let (search, shared) = (Search::of(reader.place), common_tags(&instances));
     // The state filter counts an instance without checks as not failing.
     let rate = |instance| Some(status_of(instance)).filter(|it| *it != Status::Unchecked).unwrap_or(Status::Passing);

@@ -1,6 +1,7 @@
 //! Writes the records of Consul's state. An archive with ACL records needs Consul 1.4 or later. Any other archive needs
 //! Consul 0.7 or later.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write};
@@ -8,6 +9,7 @@ use std::path::Path;
 use std::time::{Duration as StdDuration, SystemTime};
 
 use bytes::Bytes;
+use lictor_core::case::without_case;
 use lictor_core::api::catalog::{Check, HealthCheckDefinition, Node, Service};
 use lictor_core::api::snapshot::Pieces;
 use lictor_core::id::{Index, Term};
@@ -168,9 +170,9 @@ fn chunks_of(file: File) -> Pieces {
 }
 
 /// Groups items by the lowercase name of their node, because node names are case-insensitive in the catalog.
-fn by_node<T>(all: &[T], node: impl Fn(&T) -> &String) -> BTreeMap<String, Vec<&T>> {
-    let mut sorted: BTreeMap<String, Vec<&T>> = BTreeMap::new();
-    all.iter().for_each(|one| sorted.entry(node(one).to_lowercase()).or_default().push(one));
+fn by_node<T>(all: &[T], node: impl Fn(&T) -> &String) -> BTreeMap<Cow<'_, str>, Vec<&T>> {
+    let mut sorted: BTreeMap<Cow<'_, str>, Vec<&T>> = BTreeMap::new();
+    all.iter().for_each(|one| sorted.entry(without_case(node(one))).or_default().push(one));
     sorted
 }
 
@@ -183,7 +185,7 @@ fn write_records(contents: &Contents, datacenter: &str, out: &mut impl Write) ->
     let services = by_node(&contents.services, |service| &service.node);
     let checks = by_node(&contents.checks, |check| &check.node);
     for node in &contents.nodes {
-        let name = node.name.to_lowercase();
+        let name = without_case(&node.name);
         record(REGISTER, registration(node, datacenter, Value::Nil, Value::Nil))?;
         for service in services.get(&name).into_iter().flatten() {
             record(REGISTER, registration(node, datacenter, service_value(service), Value::Nil))?;

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::without_case;
 use lictor_core::api::catalog::{Check, Node};
 
 use lictor_core::id::Index;
@@ -36,7 +37,7 @@ fn differences<'a, T: PartialEq, K: Ord>(
 
 /// Returns the key of a service or check in the catalog.
 fn path(node: &str, id: &str) -> (String, String) {
-    (node.to_lowercase(), id.to_lowercase())
+    (without_case(node).into_owned(), without_case(id).into_owned())
 }
 
 /// Returns the rows of a state, except for the ACL records.
@@ -78,11 +79,11 @@ impl Change<'_> {
     /// Records that each changed node requires write permission. Returns the names of the removed nodes.
     fn nodes(&mut self) -> BTreeSet<String> {
         let mut removed = BTreeSet::new();
-        let key = |node: &Node| (node.name.to_lowercase(), node.create_index);
+        let key = |node: &Node| (without_case(&node.name).into_owned(), node.create_index);
         for (was, is) in differences(&self.old.nodes, &self.new.nodes, key) {
             let Some(node) = is.or(was) else { continue };
             self.needs.push(Need::write(format!("node {:?} changed", node.name), "node", &node.name));
-            removed.extend(is.is_none().then(|| node.name.to_lowercase()));
+            removed.extend(is.is_none().then(|| without_case(&node.name).into_owned()));
         }
         removed
     }
@@ -132,7 +133,7 @@ impl Change<'_> {
         let mut ended = BTreeSet::new();
         for (was, is) in differences(&self.old.sessions, &self.new.sessions, |row| row.id) {
             let Some(row) = is.or(was) else { continue };
-            let lost_support = nodes.contains(&row.node.to_lowercase())
+            let lost_support = nodes.contains(&*without_case(&row.node))
                 || row.checks.iter().any(|id| checks.contains(&path(&row.node, id)));
             if is.is_some() || !lost_support {
                 self.needs.push(Need::write(format!("session {} was created or ended", row.id), "session", &row.node));

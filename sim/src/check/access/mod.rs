@@ -26,6 +26,7 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::same_name;
 use lictor_core::acl::Access;
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::api::snapshot::Step;
@@ -478,7 +479,7 @@ fn is_orphan(world: &World, session: &session::Session) -> bool {
     let mut replacements = world.hosts.iter().enumerate().filter(|(number, host)| host.server != *number);
     session.checks.iter().any(|check| check == SERF_CHECK_ID)
         && replacements.any(|(_, host)| {
-            host.config.name.eq_ignore_ascii_case(&node.name) && node.id.parse() != Ok(host.config.id.0)
+            same_name(&host.config.name, &node.name) && node.id.parse() != Ok(host.config.id.0)
         })
 }
 

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::same_name;
 use lictor_core::acl::Access;
 use lictor_core::api::Request;
 use lictor_core::api::acl::ANONYMOUS;
@@ -83,7 +84,7 @@ impl Reports {
 
         let is_only_result = |check: &Check| {
             let [old, new] = [before, after].map(|state| state.check(node, &check.id).map(|row| definition(row)));
-            old.is_some() && old == new && check.node.eq_ignore_ascii_case(node) && check.id != SERF_CHECK_ID
+            old.is_some() && old == new && same_name(&check.node, node) && check.id != SERF_CHECK_ID
         };
         require!(
             report.service.is_none() && report.checks.iter().all(is_only_result),

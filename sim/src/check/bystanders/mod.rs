@@ -16,6 +16,7 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::without_case;
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERF_FAILED};
 use lictor_core::api::{Call, Consistency, ReadOptions, Request, agent, kv};
 use lictor_core::gossip::Status;
@@ -154,7 +155,7 @@ impl Bystanders {
         let is_verdict = matches!(command, Some(Command::Register(registration))
             if registration.checks.iter().any(|check| check.output == SERF_FAILED));
         let may_be_by_client = !is_verdict
-            && (self.written.get(&node.to_lowercase()).copied().is_some_and(is_recent)
+            && (self.written.get(&*without_case(node)).copied().is_some_and(is_recent)
                 || matches!(command, Some(Command::Txn(_)))
                 || model.restores().last().is_some_and(|restore| is_recent(world.record.committed_at(*restore))));
         let rules = match world.is_calm_since(world.now()) {
@@ -291,7 +292,7 @@ impl Bystanders {
             Request::Agent(agent::Request::ForceLeave { node, .. }) => Some(node.as_str()),
             _ => None,
         };
-        self.written.extend(written_nodes(request).into_iter().chain(forced).map(|node| (node.to_lowercase(), now)));
+        self.written.extend(written_nodes(request).into_iter().chain(forced).map(|node| (without_case(node).into_owned(), now)));
     }
 
     /// Checks that a client agent does not keep answering from a stale server.

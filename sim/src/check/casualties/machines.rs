@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use lictor_core::case::same_name;
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::gossip::Status;
 use lictor_core::id::{PeerId, SessionId};
@@ -88,7 +89,7 @@ impl Machines {
         if state.node(&config.name).is_none_or(|node| node.id != owner) {
             return;
         }
-        for session in state.sessions().filter(|session| session.node.eq_ignore_ascii_case(&config.name)) {
+        for session in state.sessions().filter(|session| same_name(&session.node, &config.name)) {
             if session.checks.iter().any(|check| check == SERF_CHECK_ID) {
                 let node = config.name.clone();
                 let orphan = Orphan { host, node, replaced: now, successor_unlisted: now };

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use lictor_core::case::without_case;
 use lictor_core::api::catalog::{self, Check, Node, Service};
 use lictor_core::api::{Read, ReadMeta, Request, Response};
 use lictor_core::id::Index;
@@ -92,7 +93,7 @@ pub(super) fn normalized(mut rows: Vec<Row>) -> Vec<Row> {
     for node in rows.iter_mut().flat_map(|row| &mut row.node) {
         Arc::make_mut(node).modify_index = Index(0);
     }
-    rows.sort_by_cached_key(|row| row.node_name().to_lowercase());
+    rows.sort_by_cached_key(|row| without_case(row.node_name()).into_owned());
     rows
 }
 

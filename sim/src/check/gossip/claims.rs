@@ -1,5 +1,6 @@
 //! Checks that an agent merges the claims and intents that it receives, and refutes those about itself.
 
+use lictor_core::case::same_name;
 use lictor_core::gossip::member::{Intent, IntentKind, Profile};
 use lictor_core::gossip::message::Message;
 use lictor_core::gossip::{ID_TAG, Member, Name, State, Status};
@@ -157,7 +158,7 @@ fn check_status(step: &Step<'_>, Change { old, new }: Change<'_>) -> CheckOutcom
     let reports = |notice: &PoolEvent| match (notice, status) {
         (PoolEvent::Joined { name, .. } | PoolEvent::Updated { name, .. }, Status::Alive | Status::Leaving)
         | (PoolEvent::Failed { name, .. }, Status::Failed)
-        | (PoolEvent::Left { name, .. }, Status::Left) => name.eq_ignore_ascii_case(new.name.as_str()),
+        | (PoolEvent::Left { name, .. }, Status::Left) => same_name(name, new.name.as_str()),
         _ => false,
     };
     require!(

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lictor_core::case::without_case;
 use lictor_core::api::catalog::{self, Node, Service};
 use lictor_core::api::{Request, Response, health};
 
@@ -106,7 +107,7 @@ pub(super) fn check_list(window: Window<'_>, call: &OpenCall, response: &Respons
         window
             .states()
             .iter()
-            .any(|state| nodes.is_sorted_by_key(|it| (state.distance(origin, it), it.to_lowercase()))),
+            .any(|state| nodes.is_sorted_by_key(|it| (state.distance(origin, it), without_case(it).into_owned()))),
         "catalog/nearest-first",
         [],
         "the nodes {nodes:?} are not sorted by their distance from {origin}"

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use lictor_core::case::same_name;
 use lictor_core::api::catalog::Meta;
 use lictor_core::api::health::Instance;
 use lictor_core::api::prepared::{ExecutedQuery, Query, Request, Service};
@@ -193,7 +194,7 @@ impl Execution<'_> {
         };
         let (mut sorted, shown) = (distances(expected), distances(actual));
         sorted.sort();
-        let is_at_origin = |instance: &Instance| instance.node.name.eq_ignore_ascii_case(origin);
+        let is_at_origin = |instance: &Instance| same_name(&instance.node.name, origin);
         if !expected.iter().any(is_at_origin) {
             return sorted.starts_with(&shown);
         }

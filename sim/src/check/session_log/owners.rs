@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::case::{same_name, without_case};
 use lictor_core::api::{Request, Response, session};
 use lictor_core::config::Config;
 use lictor_core::id::{PeerId, SessionId};
@@ -28,7 +29,7 @@ pub(super) struct Owners {
 
 impl Owners {
     pub(super) fn handle_start(&mut self, config: &Config) {
-        let name = config.name.to_lowercase();
+        let name = without_case(&config.name).into_owned();
         self.sessions.retain(|_, (node, agent)| *node != name || *agent == config.id);
         if self.newest.insert(name.clone(), config.id) != Some(config.id) {
             self.claimed.remove(&name);
@@ -38,7 +39,7 @@ impl Owners {
     /// Records the replaced machines that have returned, and the agents of a second cluster that have the name of a stopped
     /// agent.
     pub(super) fn observe_rivals(&mut self, world: &World) {
-        self.claimed.extend(world.returned_names().map(str::to_lowercase));
+        self.claimed.extend(world.returned_names().map(|node| without_case(node).into_owned()));
 
         let Some(neighbor) = world.border.neighbor() else { return };
         for (host, _) in neighbor.agents() {
@@ -62,7 +63,7 @@ impl Owners {
         }
 
         let config = &world.hosts[call.host].config;
-        let name = config.name.to_lowercase();
+        let name = without_case(&config.name).into_owned();
         if self.newest.get(&name) == Some(&config.id) {
             self.sessions.insert(*id, (name, config.id));
         }
@@ -90,5 +91,5 @@ fn has_kept_name(world: &World, name: &str, newcomer: PeerId) -> bool {
     let id = newcomer.0.to_string();
     let is_admitted =
         others().any(|(config, agent)| config.server && agent.gossip().members().any(|it| it.id() == Some(&id)));
-    !is_admitted && others().any(|(config, _)| config.name.eq_ignore_ascii_case(name))
+    !is_admitted && others().any(|(config, _)| same_name(&config.name, name))
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lictor_core::case::same_name;
 use lictor_core::api::catalog::{Check, Deregistration, Node, Registration, Request, Service};
 use lictor_core::api::health::{PASSING, SERF_CHECK_ID};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, Record};
@@ -29,7 +30,7 @@ impl Draw<'_> {
     }
 
     fn is_agent(&self, node: &str) -> bool {
-        self.agents.iter().any(|agent| agent.eq_ignore_ascii_case(node))
+        self.agents.iter().any(|agent| same_name(agent, node))
     }
 
     /// Returns one of the stored records of a node.

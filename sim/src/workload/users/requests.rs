@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lictor_core::case::same_name;
 use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Node, Registration, Service};
 use lictor_core::api::health::{self, CRITICAL, PASSING};
 use lictor_core::api::kv::{Key, PutMode, Request as Kv};
@@ -146,7 +147,7 @@ impl<'a> Draw<'a> {
         let takes_any = self.rng.one_in(8);
         let sessions = self.world.record.model.latest().sessions.values();
         let found =
-            any(self.rng, sessions.filter(|session| takes_any || session.node.eq_ignore_ascii_case(&self.node)));
+            any(self.rng, sessions.filter(|session| takes_any || same_name(&session.node, &self.node)));
         found.map_or_else(|| UNKNOWN_ID.to_owned(), |session| session.id.to_string())
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::api::catalog::{self, Filter, Node, NodeServices};
 use crate::api::{Read, ReadMeta, Request, Response, health, prepared};
 use crate::rng::Rng;
-use crate::rules::acl::without_case;
+use crate::case::{same_name, without_case};
 use crate::state::prepared::shuffle;
 use crate::state::store::catalog::{is_passing, selector};
 
@@ -141,7 +141,7 @@ pub(super) fn find_node(response: &Response, name: &str) -> Option<Response> {
         Response::Executed(read) if read.value.failovers == 0 => (&read.value.instances, read.meta),
         _ => return None,
     };
-    let instance = instances.iter().find(|instance| instance.node.name.eq_ignore_ascii_case(name))?;
+    let instance = instances.iter().find(|instance| same_name(&instance.node.name, name))?;
     let value = Some(NodeServices { node: Arc::clone(&instance.node), services: Vec::new() });
     Some(Response::NodeServices(Read { meta, value }))
 }

@@ -24,7 +24,7 @@ use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Reply, Request, Response, acl, catalog, health, kv};
 use crate::id::Ticket;
 use crate::protocol::Protocol;
-use crate::rules::acl::without_case;
+use crate::case::without_case;
 use crate::state::store::LONG_QUERY;
 use crate::time::{Deadlines, Duration, Instant};
 

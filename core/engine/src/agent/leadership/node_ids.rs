@@ -1,5 +1,6 @@
 //! Keeps a client from giving a catalog node the ID of another live agent.
 
+use crate::case::same_name;
 use crate::api::Error;
 use crate::api::catalog::Node;
 use crate::api::txn::{CatalogOp, CatalogVerb, Record};
@@ -35,7 +36,7 @@ pub(super) fn check(command: &mut Command, gossip: &Gossip, store: &Store) -> Re
 
 /// Returns whether a live member with another name has the node's ID.
 pub(super) fn has_id_of_other_member(node: &Node, gossip: &Gossip) -> bool {
-    let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
+    let is_other = |holder: &Member| !same_name(holder.name.as_str(), &node.name);
     gossip.member_with_id(&node.id.to_lowercase()).is_some_and(is_other)
 }
 

@@ -18,6 +18,7 @@ use super::ephemeral_nodes::EphemeralNodes;
 use super::node_ids::has_id_of_other_member;
 use super::takeovers::{Decision, TakeoverContext, Takeovers, awaits_rival};
 use super::verdicts::{PingContext, Verdicts};
+use crate::case::{same_name, without_case};
 use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::agent::restored_nodes::RestoredNodes;
@@ -318,8 +319,8 @@ impl Reconcile {
         let nodes = cx.store.nodes().map(|node| &node.name).filter(|name| serf_check(cx.store, name).is_some());
         // Node names in the catalog are case-insensitive.
         let listed = cx.gossip.listed_members().filter(|member| !is_imported(member));
-        let present: BTreeSet<String> = listed.map(|member| member.name.as_str().to_lowercase()).collect();
-        let missing: Vec<&String> = nodes.filter(|name| !present.contains(&name.to_lowercase())).collect();
+        let present: BTreeSet<_> = listed.map(|member| without_case(member.name.as_str())).collect();
+        let missing: Vec<&String> = nodes.filter(|name| !present.contains(&without_case(name))).collect();
         self.due.extend(missing.iter().map(|name| (*name).clone()));
         let trusted = is_pool_complete(cx);
         let before = std::mem::take(&mut self.missing);
@@ -520,9 +521,8 @@ fn is_pool_complete(cx: ReconcileContext<'_>) -> bool {
 /// Returns whether another live member has the same name, ignoring case. If so, the catalog node belongs to that other
 /// member, because node names are case-insensitive.
 fn has_namesake(name: &str, gossip: &Gossip) -> bool {
-    let lower = name.to_lowercase();
     let mut others = gossip.members().filter(|other| other.status().is_live() && other.name.as_str() != name);
-    others.any(|other| other.name.as_str().to_lowercase() == lower)
+    others.any(|other| same_name(other.name.as_str(), name))
 }
 
 /// Returns whether a catalog node is missing from the gossip pool while a live member with another name has the same

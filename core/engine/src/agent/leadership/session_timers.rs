@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::reconcile::MISSING_FOR;
+use crate::case::same_name;
 use crate::api::health::SERF_CHECK_ID;
 use crate::api::session::Session;
 use crate::id::SessionId;
@@ -59,7 +60,7 @@ impl SessionTimers {
 
     /// Starts the timers that have waited for this gossip member.
     pub(super) fn note_member(&mut self, now: Instant, name: &str) {
-        for (id, (_, ttl)) in self.awaiting.extract_if(.., |_, (node, _)| node.eq_ignore_ascii_case(name)) {
+        for (id, (_, ttl)) in self.awaiting.extract_if(.., |_, (node, _)| same_name(node, name)) {
             self.deadlines.set(id, now + ttl * 2);
         }
     }
@@ -162,6 +163,14 @@ mod tests {
         timers.note_member(at(50), "n");
         timers.note_member(at(60), "n");
         assert_eq!(timers.poll_timeout(), Some(at(70)));
+    }
+
+    #[test]
+    fn awaited_agent_is_recognized_in_any_case() {
+        let mut timers = SessionTimers::default();
+        timers.awaiting.insert(A, ("Ärger".to_owned(), Duration::from_secs(10)));
+        timers.note_member(at(5), "ärger");
+        assert_eq!(timers.poll_timeout(), Some(at(25)));
     }
 
     #[test]

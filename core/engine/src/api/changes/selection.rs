@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde::{Deserialize, Serialize};
 
 use crate::api::kv::Key;
-use crate::rules::acl::without_case;
+use crate::case::without_case;
 
 /// A single key, or all keys with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -20,6 +20,7 @@ use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, Read, Request, Response, acl, agent, catalog, health};
+use crate::case::same_name;
 use crate::rules::pattern;
 use fields::{CHECK, Field, HEALTH, INSTANCE, MEMBER, NODE, SERVICE, SHOWN_WITH_NAMES};
 use parser::{Condition, Operator};
@@ -247,9 +248,7 @@ impl Filter {
             Response::HealthOf(read) => read.value.retain(selects_health),
             Response::Executed(read) => read.value.instances.retain(selects_health),
             Response::NodeCoordinates(read) => {
-                let node = node.as_deref().map(str::to_lowercase);
-                read.value
-                    .retain(|it| !selects_nothing && node.as_ref().is_none_or(|node| it.node.to_lowercase() == *node));
+                read.value.retain(|it| !selects_nothing && node.as_ref().is_none_or(|node| same_name(&it.node, node)));
             }
             Response::Members(members) => members.retain(|member| {
                 // The API shows every member in the default segment.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, command_of_job_key, command_of_key};
 use super::key_range::{KeyRange, Readable};
-use super::policy::{Access, Policy, Prefixes, stricter, without_case};
+use super::policy::{Access, Policy, Prefixes, stricter};
+use crate::case::without_case;
 use crate::time::Duration;
 
 /// The permissions of a caller.

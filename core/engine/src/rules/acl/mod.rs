@@ -33,6 +33,6 @@ pub use commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, NAMED_SESSION_PREFIX};
 pub(crate) use key_range::{KeyRange, Readable};
 pub use parse::{BadRules, MAX_RULES_BYTES, Syntax};
 pub use policy::{Access, Policy, Prefixes};
-pub(crate) use policy::{is_policy_name, without_case};
+pub(crate) use policy::is_policy_name;
 pub use templates::template_rules;
 pub use translate::translate;

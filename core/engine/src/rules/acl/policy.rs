@@ -1,12 +1,12 @@
 //! Parsed ACL rules, indexed for lookup by name and by longest prefix.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 
 use super::key_range::KeyRange;
 use super::parse::Syntax;
+use crate::case::without_case;
 use crate::rules::hcl;
 
 /// The access level that a rule grants.
@@ -200,11 +200,6 @@ pub(crate) fn is_policy_name(name: &str, longest: usize) -> bool {
     let (first, second) = name.split_once('/').unwrap_or((name, ""));
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     !first.is_empty() && name.len() <= longest && first.chars().chain(second.chars()).all(is_allowed)
-}
-
-/// Lowercases a catalog name for matching against rules, because catalog names are case-insensitive.
-pub(crate) fn without_case(name: &str) -> Cow<'_, str> {
-    if name.chars().any(char::is_uppercase) { name.to_lowercase().into() } else { name.into() }
 }
 
 /// Combines two rules for the same target. Returns `Deny` if either rule denies access, and otherwise the more

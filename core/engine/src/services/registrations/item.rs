@@ -1,6 +1,6 @@
 //! The identity of a service or check in anti-entropy.
 
-use crate::rules::acl::without_case;
+use crate::case::{same_name, without_case};
 
 /// A registered item whose entry in the catalog may be out of date. Services are ordered before checks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,7 @@ impl Item {
 
 /// Returns whether two IDs are equal. IDs are compared case-insensitively, as in the catalog.
 pub(crate) fn is_same_id(a: &str, b: &str) -> bool {
-    a == b || without_case(a) == without_case(b)
+    same_name(a, b)
 }
 
 /// Returns the case-folded form of an ID.

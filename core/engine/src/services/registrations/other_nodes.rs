@@ -7,6 +7,7 @@ use super::Registrations;
 use super::alias::Alias;
 use super::definition::StatusSource;
 use super::sync::is_transient;
+use crate::case::without_case;
 use crate::api::catalog::{self, Check, NodeServices};
 use crate::api::{Consistency, Error, ReadOptions, Reply, Response, health};
 use crate::id::Index;
@@ -45,7 +46,7 @@ pub(super) struct OtherNodes(BTreeMap<(String, String), OtherNode>);
 
 impl OtherNodes {
     pub(super) fn get(&self, name: &str, token: &str) -> Option<&OtherNode> {
-        self.0.get(&(name.to_lowercase(), token.to_owned()))
+        self.0.get(&(without_case(name).into_owned(), token.to_owned()))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -60,10 +61,10 @@ impl Registrations {
         if self.registry.counts().aliases == 0 && self.other_nodes.0.is_empty() {
             return;
         }
-        let own = self.node.name.to_lowercase();
+        let own = without_case(&self.node.name);
         let aliases = self.registry.checks().values().filter_map(|check| match &check.source {
             StatusSource::Alias(Alias { node, .. }) => {
-                Some((node.to_lowercase(), self.tokens.of_alias(&check.token, check.origin).to_owned()))
+                Some((without_case(node).into_owned(), self.tokens.of_alias(&check.token, check.origin).to_owned()))
             }
             _ => None,
         });

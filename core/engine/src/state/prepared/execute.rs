@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::resolve;
+use crate::case::same_name;
 use crate::api::catalog::{Filter, Meta, THIS_AGENT};
 use crate::api::health::{self, CRITICAL, Instance, PASSING};
 use crate::api::prepared::{ExecutedQuery, Failover, Query, Service, THIS_CLIENT};
@@ -109,7 +110,7 @@ pub(crate) fn ties(store: &Store, lookup: &Service, asking: Asking<'_>, found: &
     let from = store.coordinate(near);
     let rank = |Instance { node, .. }: &Instance| {
         let far = from.zip(store.coordinate(&node.name)).map(|(from, to)| distance(from, to));
-        (node.name.eq_ignore_ascii_case(near), far)
+        (same_name(&node.name, near), far)
     };
     let ranks: Vec<_> = found.instances.iter().map(rank).collect();
     ranks.chunk_by(|one, next| one == next).map(|run| u32::try_from(run.len()).unwrap_or(u32::MAX)).collect()
@@ -169,7 +170,7 @@ fn sort_by_distance(instances: &mut [Instance], store: &Store, near: &str) {
         let far = |node: &str| store.coordinate(node).map_or(Duration::MAX, |coordinate| distance(from, coordinate));
         instances.sort_by_cached_key(|instance| far(&instance.node.name));
     }
-    let own = instances.iter().take(SEARCH_DEPTH).position(|instance| instance.node.name.eq_ignore_ascii_case(near));
+    let own = instances.iter().take(SEARCH_DEPTH).position(|instance| same_name(&instance.node.name, near));
     if let Some(own) = own {
         instances.swap(0, own);
     }

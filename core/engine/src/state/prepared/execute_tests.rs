@@ -163,3 +163,16 @@ fn failover_uses_known_datacenters() {
     let found = execute(&s, asking("far"), &mut Rng::seeded(1)).unwrap();
     assert_eq!((found.failovers, &*found.datacenter), (0, "dc1"), "no failover datacenter is known");
 }
+
+#[test]
+fn near_node_is_recognized_in_any_case() {
+    let mut s = store();
+    register(&mut s, "Ärger", &[], PASSING);
+    let lookup = prepared::Service { near: "ärger".to_owned(), ..web() };
+    create_query(&mut s, "near", lookup.clone(), "");
+    for seed in 0..8 {
+        let found = execute(&s, asking("near"), &mut Rng::seeded(seed)).unwrap();
+        assert_eq!(nodes(&found)[0], "Ärger");
+        assert_eq!(ties(&s, &lookup, asking("near"), &found), [1, 4]);
+    }
+}

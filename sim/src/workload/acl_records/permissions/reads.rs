@@ -1,5 +1,6 @@
 //! Generates reads, and computes exactly which rows of the fixture each one must return.
 
+use lictor_core::case::same_name;
 use lictor_core::api::acl::{self, Records};
 use lictor_core::api::catalog::{self, Filter, Meta};
 use lictor_core::api::filter::Criteria;
@@ -152,7 +153,7 @@ pub(super) fn coordinates(rng: &mut Rng, rights: &Rights) -> Probe {
     criteria.node = rng.pick(&[None, Some("X1"), Some("x2")]).map(str::to_owned);
     criteria.selects_nothing = rng.one_in(4);
     let is_selected =
-        |node: &&str| criteria.node.iter().all(|it| it.eq_ignore_ascii_case(node)) && !criteria.selects_nothing;
+        |node: &&str| criteria.node.iter().all(|it| same_name(it, node)) && !criteria.selects_nothing;
     let expected = rows(NODES.into_iter().filter(is_selected).filter(|node| rights.reads("node", node)));
     let request = refined::Request::new(lictor_core::api::coordinate::Request::Nodes { read: ReadOptions::default() });
     (request.with_filter(criteria).into(), expected)

@@ -8,7 +8,7 @@ use std::fmt;
 
 use triomphe::ThinArc;
 
-use crate::rules::acl::without_case;
+use crate::case::without_case;
 
 /// The maximum length of a name that needs no allocation. A longer one would enlarge every tree node.
 const INLINE_BYTES: usize = 14;
