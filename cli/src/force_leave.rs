@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use lictor_core::case::same_name;
 use api_client::endpoints::agent::Pool;
 use api_client::types::Member;
+use lictor_core::case::same_name;
 
 use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};

@@ -68,7 +68,8 @@ fn estimate(args: Args) -> Result<(), CommandError> {
         false => (coordinates_by_name(&client.call(|api| api.catalog().coordinates()).map_err(failed)?, None), "LAN"),
     };
     let coordinate_of = |node: &str| {
-        let coordinate_of = found.iter().find(|(name, _)| same_name(name, node)).map(|(_, coordinate_of)| coordinate_of);
+        let coordinate_of =
+            found.iter().find(|(name, _)| same_name(name, node)).map(|(_, coordinate_of)| coordinate_of);
         coordinate_of.ok_or_else(|| CommandError(format!("Could not find a coordinate for node \"{node}\"")))
     };
     let rtt = distance(coordinate_of(first)?, coordinate_of(&second)?).as_secs_f64() * 1e3;

@@ -279,7 +279,7 @@ fn read_script() -> io::Result<Vec<u8>> {
     if script.len() as u64 > SCRIPT_BYTES {
         return Err(io::Error::other("the script exceeds the limit of 16 MiB"));
     }
-    Ok(text::script(script))
+    Ok(text::script(&script))
 }
 
 fn invalid(name: &str, text: &str, why: &str) -> String {

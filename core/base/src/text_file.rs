@@ -1,5 +1,26 @@
 //! Decodes hand-edited text files, such as configuration files, ACL rules, tokens and plans.
 
+/// The byte-order mark, with which some editors start a file.
+const BOM: &str = "\u{feff}";
+
+/// Returns UTF-8 text without its leading byte-order mark, if it has one.
+#[must_use]
+pub fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix(BOM.as_bytes()).unwrap_or(text)
+}
+
+/// Does the same as [`without_bom`], for a string.
+#[must_use]
+pub fn str_without_bom(text: &str) -> &str {
+    text.strip_prefix(BOM).unwrap_or(text)
+}
+
+/// Returns a string without any of its leading byte-order marks. Stored ACL rules and CA certificates may have several.
+#[must_use]
+pub fn str_without_boms(text: &str) -> &str {
+    text.trim_start_matches(BOM)
+}
+
 /// Decodes a file and strips its byte-order mark. The mark is also used to detect UTF-16, which PowerShell writes.
 /// A carriage return that ends a line by itself becomes a line feed.
 ///
@@ -7,11 +28,11 @@
 ///
 /// Fails with a message for the user unless the bytes are UTF-8, or UTF-16 with a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    let invalid_utf16 = |_| "the file contains invalid UTF-16: save it as UTF-8".to_owned();
     let text = match bytes {
-        [0xEF, 0xBB, 0xBF, text @ ..] => utf8(text),
-        [0xFF, 0xFE, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xFE, 0xFF, text @ ..] => utf16(text, u16::from_be_bytes),
-        text => utf8(text),
+        [0xFF, 0xFE, text @ ..] => String::from_utf16le(text).map_err(invalid_utf16),
+        [0xFE, 0xFF, text @ ..] => String::from_utf16be(text).map_err(invalid_utf16),
+        text => utf8(without_bom(text)),
     }?;
     let is_bare = |at: usize, c: char| c == '\r' && !text[at..].starts_with("\r\n");
     Ok(text.char_indices().map(|(at, c)| if is_bare(at, c) { '\n' } else { c }).collect())
@@ -48,13 +69,6 @@ fn utf8(text: &[u8]) -> Result<String, String> {
     Err(format!("invalid UTF-8 at line {line} column {column}: save the file as UTF-8"))
 }
 
-fn utf16(text: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = text.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    text.ok_or_else(|| "the file contains invalid UTF-16: save it as UTF-8".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -69,6 +83,15 @@ mod tests {
             assert_eq!(decode(&saved).as_deref(), Ok(text), "{saved:?}");
         }
         assert_eq!(decode(b""), Ok(String::new()));
+    }
+
+    #[test]
+    fn only_leading_marks_are_stripped() {
+        let text = "\u{feff}\u{feff}a\u{feff}";
+        assert_eq!(without_bom(text.as_bytes()), "\u{feff}a\u{feff}".as_bytes());
+        assert_eq!(str_without_bom(text), "\u{feff}a\u{feff}");
+        assert_eq!(str_without_boms(text), "a\u{feff}");
+        assert_eq!(without_bom(b"\xEF\xBB"), b"\xEF\xBB");
     }
 
     #[test]
@@ -87,6 +110,7 @@ mod tests {
         let error = decode(b"{\n  \"name\": \"M\xFCller\"}").unwrap_err();
         assert_eq!(error, "invalid UTF-8 at line 2 column 13: save the file as UTF-8");
         assert!(decode(b"\xFF\xFE{").unwrap_err().contains("UTF-16"));
+        assert!(decode(b"\xFE\xFF\xD8\0").unwrap_err().contains("UTF-16"), "an unpaired surrogate");
     }
 
     #[test]

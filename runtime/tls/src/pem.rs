@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use lictor_base::text_file::without_bom;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -53,7 +54,7 @@ pub(crate) fn any_certificates(path: &Path) -> Result<Vec<CertificateDer<'static
 /// PEM block only at the start of a line.
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
     let text = read_file(path, MAX_FILE_BYTES).map_err(|source| Error::Read { path: path.to_owned(), source })?;
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
+    let text = without_bom(&text);
     let lines: Vec<&[u8]> = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii).collect();
     Ok(lines.join(&b'\n'))
 }

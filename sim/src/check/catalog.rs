@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::{same_name, without_case};
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERVER_SERVICE};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, Op, Record};
 use lictor_core::api::{Consistency, Read, ReadOptions, Request, Response, catalog, health};
+use lictor_core::case::{same_name, without_case};
 use lictor_core::config::Config;
 use lictor_core::gossip::{Member, Status};
 use lictor_core::id::{CallId, Index};

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::same_name;
 use lictor_core::agent::Agent;
 use lictor_core::api::Request;
 use lictor_core::api::catalog::Service;
 use lictor_core::api::health::SERVER_SERVICE;
+use lictor_core::case::same_name;
 use lictor_core::gossip::Status;
 use lictor_core::id::CallId;
 use lictor_core::io::{Notice, PoolEvent};

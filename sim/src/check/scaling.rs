@@ -11,9 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::without_case;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
 use lictor_core::api::{Request, agent};
+use lictor_core::case::without_case;
 use lictor_core::gossip::Status;
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::{Notice, PoolEvent};

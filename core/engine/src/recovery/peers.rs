@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::{Files, PEERS, Recovered, remove};
 use crate::id::{PeerId, Term};
 use crate::raft::{Configuration, Server};
+use crate::text_file::without_bom;
 
 /// The maximum size of the file, which is far more than any real list of servers needs.
 const MAX_BYTES: usize = 1 << 20;
@@ -91,9 +92,7 @@ fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("the file exceeds the limit of {MAX_BYTES} bytes"));
     }
-    // Some editors start a file with a byte order mark.
-    let text = text.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(text);
-    let value: Value = serde_json::from_slice(text).map_err(|error| format!("invalid JSON: {error}"))?;
+    let value: Value = serde_json::from_slice(without_bom(text)).map_err(|error| format!("invalid JSON: {error}"))?;
     let Value::Array(items) = value else {
         return Err("expected a list of addresses, such as [\"10.1.0.1:8300\"], or a list of objects with \
             \"id\" and \"address\""

@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use lictor_core::case::same_name;
 use lictor_core::api::agent::{self, Member, MemberStatus};
 use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
 use lictor_core::api::health::{CRITICAL, Instance, SERF_CHECK_ID, SERVER_SERVICE};
 use lictor_core::api::operator::{self, ServerHealth};
 use lictor_core::api::{ReadOptions, Request, Response, health};
+use lictor_core::case::same_name;
 use lictor_core::id::PeerId;
 use lictor_core::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use maud::{Html, html};

@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use lictor_api::text;
 use lictor_core::api::kv::{Entry, Key};
 use lictor_core::id::Index;
+use lictor_core::text_file::str_without_bom;
 use maud::{Html, html};
 use serde::de::IgnoredAny;
 use warp::http::StatusCode;
@@ -41,7 +42,7 @@ impl Edit {
     fn of(entry: &Entry) -> Option<Self> {
         let value = diff::as_text(&entry.value)?;
         let text = value.replace("\r\n", "\n");
-        let was_json = without_bom(value).trim_start().starts_with(['{', '[']) && check_json(value).is_ok();
+        let was_json = str_without_bom(value).trim_start().starts_with(['{', '[']) && check_json(value).is_ok();
         let is_crlf = text.len() < value.len();
         let edit = Self { is_crlf, was_json, text, flags: entry.flags, index: entry.modify_index };
         (!edit.text.contains('\r') && edit.value() == value).then_some(edit)
@@ -75,7 +76,7 @@ impl Edit {
     pub(super) fn syntax_error(&self, key: &[u8]) -> Option<String> {
         if is_yaml(key) {
             // The parser only produces events, so it neither recurses nor expands aliases.
-            let error = saphyr_parser::Parser::new_from_str(without_bom(&self.text)).find_map(Result::err)?;
+            let error = saphyr_parser::Parser::new_from_str(str_without_bom(&self.text)).find_map(Result::err)?;
             let at = error.marker();
             let place = if at.line() > self.text.lines().count() {
                 "the end".to_owned()
@@ -96,12 +97,8 @@ fn is_yaml(key: &[u8]) -> bool {
     key.ends_with(b".yml") || key.ends_with(b".yaml")
 }
 
-fn without_bom(text: &str) -> &str {
-    text.strip_prefix('\u{feff}').unwrap_or(text)
-}
-
 fn check_json(text: &str) -> serde_json::Result<IgnoredAny> {
-    serde_json::from_str(without_bom(text))
+    serde_json::from_str(str_without_bom(text))
 }
 
 /// The reason why an edit was not saved.

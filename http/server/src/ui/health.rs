@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lictor_core::case::same_name;
 use lictor_core::api::activity::Activity;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::SERVER_SERVICE;
+use lictor_core::case::same_name;
 use lictor_core::causes::{Fault, Severity, summary};
 use maud::{Html, html};
 

@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use lictor_core::case::without_case;
 use lictor_core::api::catalog::{Check, Node, NodeServices};
 use lictor_core::api::health::{Instance, SERVER_SERVICE};
+use lictor_core::case::without_case;
 use lictor_core::causes::{Fault, summary};
 use maud::{Html, html};
 

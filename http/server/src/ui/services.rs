@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use lictor_core::case::same_name;
 use lictor_core::api::catalog::{Node, Service};
 use lictor_core::api::health::Instance;
+use lictor_core::case::same_name;
 use maud::{Html, html};
 
 use super::health::{self, Checks, Onsets, Status};

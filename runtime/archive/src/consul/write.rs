@@ -9,9 +9,9 @@ use std::path::Path;
 use std::time::{Duration as StdDuration, SystemTime};
 
 use bytes::Bytes;
-use lictor_core::case::without_case;
 use lictor_core::api::catalog::{Check, HealthCheckDefinition, Node, Service};
 use lictor_core::api::snapshot::Pieces;
+use lictor_core::case::without_case;
 use lictor_core::id::{Index, Term};
 use lictor_core::store::Contents;
 use lictor_core::time::Duration;

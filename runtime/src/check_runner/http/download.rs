@@ -8,6 +8,7 @@ use flate2::read::MultiGzDecoder;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use lictor_core::io::Fetch;
+use lictor_core::text_file::str_without_boms;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -24,7 +25,7 @@ impl Client {
     pub(crate) async fn download(&self, url: &str, ca_pem: &str, limit: usize) -> Result<Bytes, String> {
         let mut client = self.clone();
         if !ca_pem.is_empty() {
-            let authorities = CertificateDer::pem_slice_iter(ca_pem.trim_start_matches('\u{feff}').as_bytes());
+            let authorities = CertificateDer::pem_slice_iter(str_without_boms(ca_pem).as_bytes());
             let authorities: Result<Vec<_>, _> = authorities.collect();
             client.tls = Tls::trusting_all(authorities.map_err(|error| format!("invalid CA certificate: {error}"))?);
         }

@@ -126,7 +126,7 @@ fn read(file: &Path) -> Result<Tree, String> {
         return Err(format!("{name} is larger than {} MiB, the limit for a configuration file", MAX_BYTES >> 20));
     }
     let text = text_file::decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let text = text_file::str_without_bom(&text);
     let parsed = if text.trim_start().starts_with('{') {
         serde_json::from_str(text).map_err(|error| error.line())
     } else {

@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::without_case;
 use lictor_core::api::catalog::{Check, Node};
+use lictor_core::case::without_case;
 
 use lictor_core::id::Index;
 use lictor_core::registrations::Registrations;

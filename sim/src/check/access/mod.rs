@@ -26,11 +26,11 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::same_name;
 use lictor_core::acl::Access;
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::api::snapshot::Step;
 use lictor_core::api::{Consistency, Error, Reply, Request, Response, acl, catalog, event, kv, prepared, session};
+use lictor_core::case::same_name;
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::io::Notice;
 use lictor_core::registrations::RegistrationEvent;
@@ -478,9 +478,8 @@ fn is_orphan(world: &World, session: &session::Session) -> bool {
     let Some(node) = model.at(model.log_index(session.create_index)).node(&session.node) else { return false };
     let mut replacements = world.hosts.iter().enumerate().filter(|(number, host)| host.server != *number);
     session.checks.iter().any(|check| check == SERF_CHECK_ID)
-        && replacements.any(|(_, host)| {
-            same_name(&host.config.name, &node.name) && node.id.parse() != Ok(host.config.id.0)
-        })
+        && replacements
+            .any(|(_, host)| same_name(&host.config.name, &node.name) && node.id.parse() != Ok(host.config.id.0))
 }
 
 /// Returns the model's states before and after a log entry.

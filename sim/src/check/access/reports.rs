@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::same_name;
 use lictor_core::acl::Access;
 use lictor_core::api::Request;
 use lictor_core::api::acl::ANONYMOUS;
 use lictor_core::api::catalog::{self, Check, Registration};
 use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::case::same_name;
 use lictor_core::config::DefaultPolicy;
 use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;

@@ -16,9 +16,9 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::without_case;
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERF_FAILED};
 use lictor_core::api::{Call, Consistency, ReadOptions, Request, agent, kv};
+use lictor_core::case::without_case;
 use lictor_core::gossip::Status;
 use lictor_core::id::{CallId, Index, Term};
 use lictor_core::store::Command;
@@ -292,7 +292,9 @@ impl Bystanders {
             Request::Agent(agent::Request::ForceLeave { node, .. }) => Some(node.as_str()),
             _ => None,
         };
-        self.written.extend(written_nodes(request).into_iter().chain(forced).map(|node| (without_case(node).into_owned(), now)));
+        self.written.extend(
+            written_nodes(request).into_iter().chain(forced).map(|node| (without_case(node).into_owned(), now)),
+        );
     }
 
     /// Checks that a client agent does not keep answering from a stale server.

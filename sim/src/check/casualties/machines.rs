@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use lictor_core::case::same_name;
 use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::case::same_name;
 use lictor_core::gossip::Status;
 use lictor_core::id::{PeerId, SessionId};
 use lictor_core::time::{Duration, Instant};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use lictor_core::case::without_case;
 use lictor_core::api::catalog::{self, Check, Node, Service};
 use lictor_core::api::{Read, ReadMeta, Request, Response};
+use lictor_core::case::without_case;
 use lictor_core::id::Index;
 use lictor_core::store::QueryResult;
 use lictor_model::State;

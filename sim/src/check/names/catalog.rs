@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use lictor_core::case::without_case;
 use lictor_core::api::catalog::{self, Node, Service};
 use lictor_core::api::{Request, Response, health};
+use lictor_core::case::without_case;
 
 use crate::check::CheckOutcome;
 use crate::check::filters::rows::{Row, rows_of};

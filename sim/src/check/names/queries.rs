@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use lictor_core::case::same_name;
 use lictor_core::api::catalog::Meta;
 use lictor_core::api::health::Instance;
 use lictor_core::api::prepared::{ExecutedQuery, Query, Request, Service};
 use lictor_core::api::{self, Error, Reply, Response};
+use lictor_core::case::same_name;
 use lictor_model::State;
 
 use super::{has_tag, instances_of, is_healthy};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::case::{same_name, without_case};
 use lictor_core::api::{Request, Response, session};
+use lictor_core::case::{same_name, without_case};
 use lictor_core::config::Config;
 use lictor_core::id::{PeerId, SessionId};
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use lictor_core::case::same_name;
 use lictor_core::api::catalog::{Check, Deregistration, Node, Registration, Request, Service};
 use lictor_core::api::health::{PASSING, SERF_CHECK_ID};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, Record};
+use lictor_core::case::same_name;
 use lictor_core::id::Index;
 use lictor_model::catalog::modify_index;
 

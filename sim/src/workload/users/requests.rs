@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lictor_core::case::same_name;
 use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Node, Registration, Service};
 use lictor_core::api::health::{self, CRITICAL, PASSING};
 use lictor_core::api::kv::{Key, PutMode, Request as Kv};
@@ -11,6 +10,7 @@ use lictor_core::api::prepared::{self, Query, Request as Prepared, Template};
 use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
 use lictor_core::api::{Consistency, ReadOptions, Request};
+use lictor_core::case::same_name;
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 
@@ -146,8 +146,7 @@ impl<'a> Draw<'a> {
     fn session(&mut self) -> String {
         let takes_any = self.rng.one_in(8);
         let sessions = self.world.record.model.latest().sessions.values();
-        let found =
-            any(self.rng, sessions.filter(|session| takes_any || same_name(&session.node, &self.node)));
+        let found = any(self.rng, sessions.filter(|session| takes_any || same_name(&session.node, &self.node)));
         found.map_or_else(|| UNKNOWN_ID.to_owned(), |session| session.id.to_string())
     }
 

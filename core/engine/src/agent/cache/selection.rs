@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::api::catalog::{self, Filter, Node, NodeServices};
 use crate::api::{Read, ReadMeta, Request, Response, health, prepared};
-use crate::rng::Rng;
 use crate::case::{same_name, without_case};
+use crate::rng::Rng;
 use crate::state::prepared::shuffle;
 use crate::state::store::catalog::{is_passing, selector};
 

@@ -22,9 +22,9 @@ use super::context::Context;
 use crate::api::changes::{self, Subject};
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Reply, Request, Response, acl, catalog, health, kv};
+use crate::case::without_case;
 use crate::id::Ticket;
 use crate::protocol::Protocol;
-use crate::case::without_case;
 use crate::state::store::LONG_QUERY;
 use crate::time::{Deadlines, Duration, Instant};
 

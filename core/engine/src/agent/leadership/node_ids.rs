@@ -1,9 +1,9 @@
 //! Keeps a client from giving a catalog node the ID of another live agent.
 
-use crate::case::same_name;
 use crate::api::Error;
 use crate::api::catalog::Node;
 use crate::api::txn::{CatalogOp, CatalogVerb, Record};
+use crate::case::same_name;
 use crate::gossip::{Gossip, Member};
 use crate::state::store::txn::Op;
 use crate::state::store::{Command, Store};

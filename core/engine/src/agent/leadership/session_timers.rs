@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::reconcile::MISSING_FOR;
-use crate::case::same_name;
 use crate::api::health::SERF_CHECK_ID;
 use crate::api::session::Session;
+use crate::case::same_name;
 use crate::id::SessionId;
 use crate::state::store::{Command, Store};
 use crate::time::{Deadlines, Duration, Instant};

@@ -32,7 +32,7 @@ pub(crate) use commands::{JOB_SESSION_TTL, command_of_job_key, command_of_key, r
 pub use commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, NAMED_SESSION_PREFIX};
 pub(crate) use key_range::{KeyRange, Readable};
 pub use parse::{BadRules, MAX_RULES_BYTES, Syntax};
-pub use policy::{Access, Policy, Prefixes};
 pub(crate) use policy::is_policy_name;
+pub use policy::{Access, Policy, Prefixes};
 pub use templates::template_rules;
 pub use translate::translate;

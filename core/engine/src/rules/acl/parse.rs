@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::policy::{Access, Policy, Prefixes};
 use super::words::has_unknown;
 use crate::rules::hcl::{self, Tree};
+use crate::text_file::str_without_boms;
 
 /// The error for invalid rules. The message includes the position of a syntax error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -206,8 +207,7 @@ pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
     if syntax.0 > Syntax::POLICY_LAST_WINS.0 {
         return Err(BadRules(format!("Failed to parse ACL rules: unknown syntax version {}", syntax.0)));
     }
-    // Some editors start a file with a byte order mark.
-    let rules = rules.trim_start_matches('\u{feff}');
+    let rules = str_without_boms(rules);
     let tree = if rules.trim_start().starts_with('{') {
         serde_json::from_str(rules).map_err(|error| error.to_string())
     } else if syntax == Syntax::TOKEN {

@@ -13,6 +13,7 @@ use super::parse::{BadRules, PREFIX, Syntax, tree_of};
 use super::policy::{Access, Policy};
 use crate::rules::hcl::{self, Tree};
 use crate::spelling::nearest;
+use crate::text_file::str_without_boms;
 
 /// The rule kinds that take a name, or a prefix if they end in `_prefix`.
 const NAMED_KINDS: [&str; 8] = ["key", "service", "node", "agent", "session", "event", "query", "command"];
@@ -52,12 +53,11 @@ impl Policy {
     /// # Errors
     /// Fails in the same cases as [`check_words`](Self::check_words).
     pub fn check_words_as(rules: &str, syntax: Syntax) -> Result<(), BadRules> {
-        hcl::check_line_ends(rules.trim_start_matches('\u{feff}'))
+        hcl::check_line_ends(str_without_boms(rules))
             .map_err(|error| BadRules(format!("Failed to parse ACL rules: {error}")))?;
         let Ok(tree) = tree_of(rules, syntax) else { return Ok(()) };
         let Some(Unknown { name, kind, number }) = first_unknown(&tree, syntax) else { return Ok(()) };
-        let place =
-            hcl::positions(rules.trim_start_matches('\u{feff}')).get(number).map(|place| format!("At {place}: "));
+        let place = hcl::positions(str_without_boms(rules)).get(number).map(|place| format!("At {place}: "));
         // A policy gets the newer syntax version when it needs that version.
         let is_valid = |kind: &&str| syntax.is_of_policy() || !syntax.lacks(kind);
         let expected = |kinds: &[&str]| kinds.iter().copied().filter(is_valid).collect::<Vec<_>>().join(", ");
@@ -216,6 +216,7 @@ mod tests {
                 "At 2:2: partition is not supported",
             ),
             ("\u{feff}acl = \"wrte\"", "At 1:1: acl is"),
+            ("\u{feff}\u{feff}acl = \"wrte\"", "At 1:1: acl is"),
             ("{\"\\ud83d\\ude00\": {}}", "Failed to parse ACL rules: \u{1f600} is not a known rule"),
         ] {
             let BadRules(error) = Policy::check_words(rules).unwrap_err();

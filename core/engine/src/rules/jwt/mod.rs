@@ -23,6 +23,8 @@ pub use error::Error;
 pub use keys::{KeySet, check_ca_pem};
 pub use token::Jwt;
 
+use crate::text_file::without_bom;
+
 /// The maximum size of a JWT.
 pub const MAX_JWT_BYTES: usize = 16 * 1024;
 
@@ -44,7 +46,7 @@ fn parse_document<T: serde::de::DeserializeOwned>(what: &'static str, body: &[u8
     if body.len() > MAX_DOCUMENT_BYTES {
         return Err(invalid(format!("it has more than {MAX_DOCUMENT_BYTES} bytes")));
     }
-    let json = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
+    let json = without_bom(body);
     // Do not pass on serde's message, which can quote the body. The body may come from a host that the caller cannot
     // reach directly.
     serde_json::from_slice(json).map_err(|error| {

@@ -7,9 +7,9 @@ use super::Registrations;
 use super::alias::Alias;
 use super::definition::StatusSource;
 use super::sync::is_transient;
-use crate::case::without_case;
 use crate::api::catalog::{self, Check, NodeServices};
 use crate::api::{Consistency, Error, ReadOptions, Reply, Response, health};
+use crate::case::without_case;
 use crate::id::Index;
 use crate::time::{Duration, Instant};
 

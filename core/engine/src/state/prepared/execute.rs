@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::resolve;
-use crate::case::same_name;
 use crate::api::catalog::{Filter, Meta, THIS_AGENT};
 use crate::api::health::{self, CRITICAL, Instance, PASSING};
 use crate::api::prepared::{ExecutedQuery, Failover, Query, Service, THIS_CLIENT};
 use crate::api::{Error, Read, ReadOptions, Response};
+use crate::case::same_name;
 use crate::coordinate::distance;
 use crate::rng::Rng;
 use crate::state::store::Store;

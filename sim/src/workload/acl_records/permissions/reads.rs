@@ -1,12 +1,12 @@
 //! Generates reads, and computes exactly which rows of the fixture each one must return.
 
-use lictor_core::case::same_name;
 use lictor_core::api::acl::{self, Records};
 use lictor_core::api::catalog::{self, Filter, Meta};
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::kv::{self, PageRequest};
 use lictor_core::api::txn::{self, OpResult, Verb};
 use lictor_core::api::{ReadMeta, ReadOptions, Request, Response, agent, health, operator, prepared, refined, session};
+use lictor_core::case::same_name;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
@@ -152,8 +152,7 @@ pub(super) fn coordinates(rng: &mut Rng, rights: &Rights) -> Probe {
     let mut criteria = Criteria::default();
     criteria.node = rng.pick(&[None, Some("X1"), Some("x2")]).map(str::to_owned);
     criteria.selects_nothing = rng.one_in(4);
-    let is_selected =
-        |node: &&str| criteria.node.iter().all(|it| same_name(it, node)) && !criteria.selects_nothing;
+    let is_selected = |node: &&str| criteria.node.iter().all(|it| same_name(it, node)) && !criteria.selects_nothing;
     let expected = rows(NODES.into_iter().filter(is_selected).filter(|node| rights.reads("node", node)));
     let request = refined::Request::new(lictor_core::api::coordinate::Request::Nodes { read: ReadOptions::default() });
     (request.with_filter(criteria).into(), expected)
