@@ -50,7 +50,7 @@ use std::process::ExitCode;
 
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use lictor_agent::support::{child, regexp, signals};
-use lictor_client::{client, line, lock_client};
+use lictor_client::{client, line};
 use lictor_runtime::guard;
 #[cfg(test)]
 use lictor_test_signals as _;

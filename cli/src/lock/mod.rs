@@ -8,7 +8,7 @@ mod terminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use api_client::lock::{self, KEY, Lock, LockError, Semaphore, Sequencer, below};
+use api_client::lock::{self, KEY, Lock, LockError, LockOptions, Semaphore, Sequencer, below};
 use clap::ArgAction;
 use futures_util::FutureExt as _;
 use lictor_core::duration;
@@ -20,7 +20,6 @@ use self::command::Command;
 use crate::child::shell_command;
 use crate::client::{self, Client, Options};
 use crate::error::{self, CommandError};
-use crate::lock_client::{self, Terms};
 use crate::signals::{Signals, stop_this_process};
 use crate::{flags, help, hint};
 
@@ -104,7 +103,7 @@ struct LockPlan {
     /// The child's command line, for messages.
     command_line: String,
     program: Vec<String>,
-    terms: Terms,
+    options: LockOptions,
     limit: u64,
     /// The maximum time to wait for another holder.
     timeout: Option<Duration>,
@@ -147,13 +146,20 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
     let Ok(retries) = u32::try_from(args.monitor_retry) else {
         return Err(CommandError("Number for 'monitor-retry' must be >= 0".to_owned()));
     };
-    let ttl = positive("ttl", &args.ttl)?.unwrap_or(Terms::default().ttl);
+    let ttl = positive("ttl", &args.ttl)?;
     let lock_delay = args.lock_delay.map(|text| parse_duration("lock-delay", &text)).transpose()?;
     let command_line = command.join(" ");
     let name = match args.name.is_empty() {
         true => format!("Consul lock for '{command_line}' at '{prefix}'"),
         false => args.name,
     };
+    let mut options = LockOptions::default().name(name).retries(retries);
+    if let Some(ttl) = ttl {
+        options = options.ttl(ttl);
+    }
+    if let Some(delay) = lock_delay {
+        options = options.lock_delay(delay.unwrap_or_default());
+    }
     let program = if args.shell.unwrap_or(true) { shell_command(&command_line) } else { command };
     Ok(LockPlan {
         client: Client::new(args.client)
@@ -161,7 +167,7 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
         prefix,
         command_line,
         program,
-        terms: Terms { name, ttl, lock_delay: lock_delay.map(Option::unwrap_or_default), retries },
+        options,
         limit,
         timeout,
         pass_stdin: args.pass_stdin,
@@ -216,12 +222,19 @@ impl Resource {
 
 /// Builds the error for a failed step of `lictor lock`. The message has the same wording as in `consul lock`.
 fn failed(step: &str, error: LockError) -> CommandError {
-    CommandError(format!("Lock {step} failed: {}", lock_client::Error::from(error)))
+    // The commands word a failed request differently from the library.
+    let reason = match error {
+        LockError::Session(error) => format!("failed to create session: {}", client::Error::from(error)),
+        LockError::Read { what, error } => format!("failed to read {what}: {}", client::Error::from(error)),
+        LockError::Write { doing, error } => format!("failed to {doing}: {}", client::Error::from(error)),
+        other => other.to_string(),
+    };
+    CommandError(format!("Lock {step} failed: {reason}"))
 }
 
 impl LockPlan {
     async fn run(&self) -> Result<ExitCode, CommandError> {
-        let (api, options) = (self.client.api(), self.terms.to_options());
+        let (api, options) = (self.client.api(), self.options.clone());
         let probe = api.clone().with_timeout(self.timeout.map(|timeout| timeout.max(PROBE_TIMEOUT)));
         let reached = probe.agent().info().await.map_err(client::Error::from);
         reached.map_err(|error| CommandError(format!("Error querying Lictor agent: {error}")))?;
@@ -348,12 +361,27 @@ mod tests {
         let shell = planned(&["/p", "echo", "a  b", "$X"]).unwrap();
         assert_eq!((&*shell.prefix, &*shell.command_line), ("p", "echo a  b $X"));
         assert_eq!(shell.program[1..], ["-c", "echo a  b $X"]);
-        assert_eq!(shell.terms.name, "Consul lock for 'echo a  b $X' at 'p'");
-        assert_eq!((shell.terms.ttl, shell.terms.retries, shell.timeout), (Duration::from_secs(15), 3, None));
+        let named = LockOptions::default().name("Consul lock for 'echo a  b $X' at 'p'");
+        assert_eq!((shell.options, shell.timeout), (named.ttl(Duration::from_secs(15)).retries(3), None));
         assert_eq!(planned(&["--", "p", "--", "echo", "--"]).unwrap().command_line, "echo --");
         assert_eq!(planned(&["--try=0s", "p", "true"]).unwrap().timeout, None);
         let plain = planned(&["--shell=false", "--name=x", "--lock-delay=0s", "p", "echo", "a  b"]).unwrap();
         assert_eq!(plain.program, ["echo", "a  b"]);
-        assert_eq!((&*plain.terms.name, plain.terms.lock_delay), ("x", Some(Duration::ZERO)));
+        assert_eq!(plain.options, LockOptions::default().name("x").lock_delay(Duration::ZERO));
+    }
+
+    #[test]
+    fn errors_use_consul_messages() {
+        let error = api_client::Error::Status { status: hyper::StatusCode::FORBIDDEN, text: "no".to_owned() };
+        for (error, reason) in [
+            (LockError::Conflict(lock::LockKind::Lock), "Existing key does not match lock use"),
+            (LockError::InUse(lock::LockKind::Semaphore), "Semaphore in use"),
+            (
+                LockError::Read { what: lock::LockKind::Lock, error },
+                "failed to read lock: Unexpected response code: 403 (no)",
+            ),
+        ] {
+            assert_eq!(failed("cleanup", error).0, format!("Lock cleanup failed: {reason}"));
+        }
     }
 }

@@ -203,7 +203,6 @@ fn semaphore_without_slots_is_an_error() {
         sim.guests("app", 1, |client: Client| async move {
             let semaphore = client.semaphore("z", 0);
             assert!(matches!(semaphore.acquire_within(Duration::from_secs(1)).await, Err(LockError::ZeroLimit)));
-            assert!(matches!(semaphore.wait("session", async {}).await, Err(LockError::ZeroLimit)));
         });
     };
     Test::servers(1).replay(plan_with(5, &[])).try_run(setup).unwrap();

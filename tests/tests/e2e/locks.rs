@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lictor_client::client::{self, Client};
-use lictor_client::lock_client::{Error, Lock, LockClient, Semaphore, Terms};
+use api_client::{Client, LockError, LockOptions};
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{
     client as client_options, joining, leader, own_address, server_of, wait_for_members, wait_for_voters,
@@ -248,8 +247,8 @@ fn paused_holder_is_replaced_in_time(cluster: &Cluster, journal: &Journal) {
 
 /// Runs `run` with a client for `agent` on a new async runtime.
 fn with_client<T>(agent: &Agent, run: impl AsyncFnOnce(&Client) -> T) -> T {
-    let client = Client::at(agent.address().to_string());
-    client::runtime().unwrap().block_on(run(&client))
+    let client = Client::new(&agent.address().to_string());
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(run(&client))
 }
 
 #[test]
@@ -259,9 +258,9 @@ fn semaphore_admits_exactly_its_limit_of_holders() {
     let (inside, most, turns) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let deadline = Instant::now() + TIMEOUT;
     let contender = async |client: &Client| {
-        let semaphore = Semaphore::new(client, "slots", 2, Terms::default());
+        let semaphore = client.semaphore("slots", 2);
         for _ in 0..3 {
-            let mut held = semaphore.acquire(std::future::pending()).await.unwrap().unwrap();
+            let held = semaphore.acquire().await.unwrap();
             inside.set(inside.get() + 1);
             most.set(most.get().max(inside.get()));
             // The first holder waits until there is a second holder, no matter how slow the other clients are.
@@ -282,13 +281,13 @@ fn semaphore_admits_exactly_its_limit_of_holders() {
     };
     with_client(&agent, async |client| {
         tokio::join!(contender(client), contender(client), contender(client), contender(client), contender(client));
-        let semaphore = Semaphore::new(client, "slots", 2, Terms::default());
-        let held = semaphore.acquire(std::future::pending()).await.unwrap().unwrap();
-        let lock = Lock::new(client, "slots", Terms::default());
-        let conflict = lock.acquire(std::future::pending()).await.unwrap_err();
+        let semaphore = client.semaphore("slots", 2);
+        let held = semaphore.acquire().await.unwrap();
+        let lock = client.lock("slots/.lock");
+        let conflict = lock.acquire().await.unwrap_err();
         assert_eq!(conflict.to_string(), "Existing key does not match lock use");
-        let others = Semaphore::new(client, "slots", 3, Terms::default());
-        let conflict = others.acquire(std::future::pending()).await.unwrap_err();
+        let others = client.semaphore("slots", 3);
+        let conflict = others.acquire().await.unwrap_err();
         assert_eq!(conflict.to_string(), "semaphore limit conflict (lock: 2, local: 3)");
         held.release().await.unwrap();
     });
@@ -302,28 +301,28 @@ fn lock_has_one_holder_and_an_increasing_index() {
     let agent = Agent::dev();
     agent.wait_for_catalog("");
     with_client(&agent, async |client| {
-        let terms = Terms { lock_delay: Some(Duration::from_secs(1)), ..Terms::default() };
-        let lock = Lock::new(client, "lead", terms);
-        let mut first = lock.acquire(std::future::pending()).await.unwrap().unwrap();
+        let options = LockOptions::default().lock_delay(Duration::from_secs(1));
+        let lock = client.lock("lead/.lock").with(options);
+        let first = lock.acquire().await.unwrap();
         let sequencer = first.sequencer().unwrap().clone();
         assert_eq!((&*sequencer.key, &*sequencer.session), ("lead/.lock", first.session()));
         let enough = tokio::time::sleep(Duration::from_millis(50));
-        assert!(lock.acquire(enough).await.unwrap().is_none(), "it is held");
-        assert!(matches!(lock.clean_up().await, Err(Error::InUse(_))));
+        assert!(lock.acquire_until(enough).await.unwrap().is_none(), "it is held");
+        assert!(matches!(lock.clean_up().await, Err(LockError::InUse(_))));
 
         // The lock delay starts when the session is destroyed, not when the holder notices.
         let start = Instant::now();
         agent.put(&format!("/v1/session/destroy/{}", sequencer.session), b"");
         let told = tokio::time::timeout(Duration::from_secs(20), first.lost()).await;
         assert!(told.is_ok(), "whoever loses a lock hears of it");
-        let second = lock.acquire(std::future::pending()).await.unwrap().unwrap();
+        let second = lock.acquire().await.unwrap();
         assert!(start.elapsed() > Duration::from_millis(900), "the lock delay is waited for");
         assert!(second.sequencer().unwrap().index > sequencer.index);
         second.release().await.unwrap();
         lock.clean_up().await.unwrap();
 
         // Deleting the key resets its lock index, but the sequencer's index keeps increasing.
-        let third = lock.acquire(std::future::pending()).await.unwrap().unwrap();
+        let third = lock.acquire().await.unwrap();
         assert_eq!(third.sequencer().unwrap().lock_index, 1);
         assert!(third.sequencer().unwrap().index > sequencer.index);
         third.release().await.unwrap();

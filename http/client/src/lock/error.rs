@@ -12,7 +12,7 @@ pub enum LockError {
     #[error("failed to create session: {0}")]
     Session(Error),
     /// The session ended before the lock was acquired.
-    #[error("the session ended, or could not be renewed, while waiting for the lock")]
+    #[error("the session ended or could not be renewed while waiting for the lock")]
     SessionLost,
     /// The keys could not be read.
     #[error("failed to read {what}: {error}")]

@@ -74,7 +74,7 @@ impl Guard {
         let (session, expiry) = (tenure.session().to_owned(), tenure.expiry());
         let id = session.clone();
         client.spawn(async move {
-            let losing = tenure.lost(|index| lock.holds(&id, index), Error::is_transient);
+            let losing = tenure.lost(|index| lock.holds(&id, index));
             let is_lost = race((&mut unwanted).map(|_| false), losing.map(|()| true)).await;
             drop(held);
             if is_lost {

@@ -45,7 +45,6 @@ pub use guard::{Guard, Sequencer};
 pub use mutex::{LOCK_FLAGS, Lock};
 pub use options::LockOptions;
 pub use semaphore::{SEMAPHORE_FLAGS, Semaphore};
-pub use tenure::Tenure;
 
 /// The name of the coordination key under a prefix. A semaphore stores its list of holders in this key, and
 /// `lictor lock` uses the key as its lock. Sharing the name lets clients detect that a lock and a semaphore use the
@@ -58,4 +57,18 @@ pub const KEY: &str = ".lock";
 pub fn below(prefix: &str, name: &str) -> String {
     let parts = prefix.split('/').chain([name]).filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_joined_without_empty_segments() {
+        for (prefix, key) in
+            [("a", "a/.lock"), ("/a", "a/.lock"), ("a/", "a/.lock"), ("a//b/", "a/b/.lock"), ("", ".lock")]
+        {
+            assert_eq!(below(prefix, KEY), key);
+        }
+    }
 }

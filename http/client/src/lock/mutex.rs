@@ -87,18 +87,8 @@ impl Lock {
         cancelled: impl Future<Output = ()>,
     ) -> Result<Option<Guard>, LockError> {
         let wait = |session: String| async move { self.wait_within(&session, timeout, cancelled).await };
-        let held = Tenure::begin_within(&self.client, &self.options, timeout, wait).await?;
+        let held = Tenure::begin(&self.client, &self.options, timeout, wait).await?;
         Ok(held.map(|(tenure, token)| Guard::spawn(&self.client, self.clone(), tenure, self.key.clone(), Some(token))))
-    }
-
-    /// Waits until `session` has acquired the lock. The caller manages the session. Returns `None` if `cancelled`
-    /// completes first.
-    pub async fn wait(
-        &self,
-        session: &str,
-        cancelled: impl Future<Output = ()>,
-    ) -> Result<Option<Sequencer>, LockError> {
-        self.wait_within(session, Duration::MAX, cancelled).await
     }
 
     async fn wait_within(
@@ -135,21 +125,6 @@ impl Lock {
             let _ = self.put().release(session).await;
         }
         acquired
-    }
-
-    /// Blocks until the key's index exceeds `index`. Returns whether `session` holds the lock, and the key's index.
-    pub async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
-        let read = while_holding(self.client.kv().get(&self.key), index).indexed().await?;
-        Ok((read.value.is_some_and(|entry| entry.is_held_by(session)), read.index))
-    }
-
-    /// Releases the lock if `session` holds it. The caller manages the session.
-    pub async fn release(&self, session: &str) -> Result<(), LockError> {
-        let mut retries = Retries::new(&self.client, self.options.retries);
-        while let Err(error) = self.put().release(session).await {
-            retries.after(LockError::Write { doing: "release lock", error }).await?;
-        }
-        Ok(())
     }
 
     /// Deletes the key. Fails with [`LockError::InUse`] if the lock is held.
@@ -215,11 +190,18 @@ impl Lock {
 }
 
 impl Holdable for Lock {
+    /// Blocks until the key's index exceeds `index`. Returns whether `session` holds the lock, and the key's index.
     async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
-        self.holds(session, index).await
+        let read = while_holding(self.client.kv().get(&self.key), index).indexed().await?;
+        Ok((read.value.is_some_and(|entry| entry.is_held_by(session)), read.index))
     }
 
+    /// Releases the lock if `session` holds it.
     async fn release(&self, session: &str) -> Result<(), LockError> {
-        self.release(session).await
+        let mut retries = Retries::new(&self.client, self.options.retries);
+        while let Err(error) = self.put().release(session).await {
+            retries.after(LockError::Write { doing: "release lock", error }).await?;
+        }
+        Ok(())
     }
 }

@@ -18,7 +18,7 @@ const ACQUIRE_WAIT: Duration = Duration::from_secs(15);
 const HOLD_WAIT: Duration = Duration::from_secs(60);
 
 /// The settings of a lock or semaphore.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct LockOptions {
     pub(super) name: String,

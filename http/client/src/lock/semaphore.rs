@@ -95,20 +95,15 @@ impl Semaphore {
         timeout: Duration,
         cancelled: impl Future<Output = ()>,
     ) -> Result<Option<Guard>, LockError> {
-        self.check_limit()?;
+        if self.limit == 0 {
+            return Err(LockError::ZeroLimit);
+        }
         let wait = |session: String| async move { self.wait_within(&session, timeout, cancelled).await };
-        let Some((tenure, ())) = Tenure::begin_within(&self.client, &self.options, timeout, wait).await? else {
+        let Some((tenure, ())) = Tenure::begin(&self.client, &self.options, timeout, wait).await? else {
             return Ok(None);
         };
         let key = self.key(tenure.session());
         Ok(Some(Guard::spawn(&self.client, self.clone(), tenure, key, None)))
-    }
-
-    /// Waits until `session` has acquired a slot. The caller manages the session. Returns false if `cancelled`
-    /// completes first.
-    pub async fn wait(&self, session: &str, cancelled: impl Future<Output = ()>) -> Result<bool, LockError> {
-        self.check_limit()?;
-        Ok(self.wait_within(session, Duration::MAX, cancelled).await?.is_some())
     }
 
     async fn wait_within(
@@ -145,27 +140,6 @@ impl Semaphore {
         acquired
     }
 
-    /// Blocks until the prefix's index exceeds `index`. Returns whether `session` holds a slot, and the prefix's index.
-    pub async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
-        let read = while_holding(self.client.kv().list(&self.prefix), index).indexed().await?;
-        // An invalid record has no holders.
-        Ok((self.live_record(&read.value).is_ok_and(|record| record.holders.contains(session)), read.index))
-    }
-
-    /// Releases the slot of `session`, and deletes its contender key. The caller manages the session.
-    pub async fn release(&self, session: &str) -> Result<(), LockError> {
-        let mut retries = Retries::new(&self.client, self.options.retries);
-        loop {
-            match self.remove_holder(session).await {
-                Ok(true) => break,
-                Ok(false) => {}
-                Err(error) => retries.after(error).await?,
-            }
-        }
-        let removed = self.client.kv().delete(&self.key(session)).await;
-        removed.map(drop).map_err(LockError::writing("remove contender entry"))
-    }
-
     /// Deletes the key that stores the semaphore's list of holders. Fails with [`LockError::InUse`] if a session still
     /// holds a slot.
     pub async fn clean_up(&self) -> Result<(), LockError> {
@@ -177,10 +151,6 @@ impl Semaphore {
             return Ok(());
         }
         Err(LockError::InUse(LockKind::Semaphore))
-    }
-
-    fn check_limit(&self) -> Result<(), LockError> {
-        if self.limit == 0 { Err(LockError::ZeroLimit) } else { Ok(()) }
     }
 
     fn key(&self, name: &str) -> String {
@@ -279,11 +249,24 @@ impl Semaphore {
 }
 
 impl Holdable for Semaphore {
+    /// Blocks until the prefix's index exceeds `index`. Returns whether `session` holds a slot, and the prefix's index.
     async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
-        self.holds(session, index).await
+        let read = while_holding(self.client.kv().list(&self.prefix), index).indexed().await?;
+        // An invalid record has no holders.
+        Ok((self.live_record(&read.value).is_ok_and(|record| record.holders.contains(session)), read.index))
     }
 
+    /// Releases the slot of `session`, and deletes its contender key.
     async fn release(&self, session: &str) -> Result<(), LockError> {
-        self.release(session).await
+        let mut retries = Retries::new(&self.client, self.options.retries);
+        loop {
+            match self.remove_holder(session).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(error) => retries.after(error).await?,
+            }
+        }
+        let removed = self.client.kv().delete(&self.key(session)).await;
+        removed.map(drop).map_err(LockError::writing("remove contender entry"))
     }
 }

@@ -20,10 +20,9 @@ const RETRY_FRACTION: u32 = 4;
 /// The session of one contender. The session starts when the contender begins to wait for a lock, and ends when the
 /// contender releases the lock.
 ///
-/// [`Guard`](crate::Guard) runs a `Tenure` in a background task. Use this type directly to build another lock protocol,
-/// or to hold a lock without spawning a task.
+/// [`Guard`](crate::Guard) runs a `Tenure` in a background task.
 #[derive(Debug)]
-pub struct Tenure {
+pub(super) struct Tenure {
     lease: Lease,
     /// The index on which the next blocking query waits. It comes from the last read of the lock's keys.
     seen: u64,
@@ -34,34 +33,20 @@ impl Tenure {
     /// Creates a session, and calls `wait` with the session's ID. Renews the session while `wait` runs.
     ///
     /// `wait` must return `Some` once the session holds the lock. If `wait` returns `None` or fails, the session is
-    /// destroyed.
-    pub async fn begin<T, E, F>(
-        client: &Client,
-        options: &LockOptions,
-        wait: impl FnOnce(String) -> F,
-    ) -> Result<Option<(Self, T)>, E>
-    where
-        E: From<LockError>,
-        F: Future<Output = Result<Option<T>, E>>,
-    {
-        Self::begin_within(client, options, Duration::MAX, wait).await
-    }
-
-    /// Like [`begin`](Self::begin), for an acquisition with this timeout.
-    pub(super) async fn begin_within<T, E, F>(
+    /// destroyed. `timeout` is that of the whole acquisition.
+    pub(super) async fn begin<T, F>(
         client: &Client,
         options: &LockOptions,
         timeout: Duration,
         wait: impl FnOnce(String) -> F,
-    ) -> Result<Option<(Self, T)>, E>
+    ) -> Result<Option<(Self, T)>, LockError>
     where
-        E: From<LockError>,
-        F: Future<Output = Result<Option<T>, E>>,
+        F: Future<Output = Result<Option<T>, LockError>>,
     {
         let mut lease = Lease::create(lock_client(client), options, timeout.max(FIRST_ATTEMPT)).await?;
         let waited = race(wait(lease.id.clone()), async {
             lease.keep_alive().await;
-            Err(LockError::SessionLost.into())
+            Err(LockError::SessionLost)
         });
         match waited.await {
             Ok(Some(held)) => Ok(Some((Self { lease, seen: 0, retries: Retries::new(client, options.retries) }, held))),
@@ -73,8 +58,7 @@ impl Tenure {
     }
 
     /// Returns the ID of the session.
-    #[must_use]
-    pub fn session(&self) -> &str {
+    pub(super) fn session(&self) -> &str {
         &self.lease.id
     }
 
@@ -85,15 +69,15 @@ impl Tenure {
     /// Keeps renewing the session, and returns as soon as the lock may have been lost. This method is cancel safe.
     ///
     /// `holds(index)` must run a blocking query that waits for a change after `index`. It returns whether the session
-    /// still holds the lock, and the new index. If `holds` fails, `is_transient` decides whether to retry.
-    pub async fn lost<E, F>(&mut self, holds: impl Fn(u64) -> F, is_transient: impl Fn(&E) -> bool)
+    /// still holds the lock, and the new index. A transient failure is retried.
+    pub(super) async fn lost<F>(&mut self, holds: impl Fn(u64) -> F)
     where
-        F: Future<Output = Result<(bool, u64), E>>,
+        F: Future<Output = Result<(bool, u64), Error>>,
     {
         let Self { lease, seen, retries } = self;
         let watching = async {
             loop {
-                match holds(*seen).await.map_err(|error| is_transient(&error)) {
+                match holds(*seen).await.map_err(|error| error.is_transient()) {
                     Ok((true, index)) => {
                         retries.reset();
                         *seen = if index < *seen { 0 } else { index };
@@ -112,7 +96,7 @@ impl Tenure {
     }
 
     /// Destroys the session. If that fails, the session ends when its TTL expires.
-    pub async fn end(self) {
+    pub(super) async fn end(self) {
         self.lease.destroy().await;
     }
 }
