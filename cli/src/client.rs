@@ -19,10 +19,10 @@ pub use error::Error;
 use hyper::{Method, StatusCode};
 #[doc(inline)]
 pub use lictor_agent::support::go::file_reason as go_file_reason;
-use lictor_http::Connector;
 pub use lictor_http::parse::go_boolean;
 pub use options::{Agent, AgentOptions, CONNECTION_OPTIONS, Options};
-pub use process::{Runtime, not_ignored, until_interrupted};
+use process::until_interrupted;
+pub use process::{Runtime, not_ignored};
 pub use refusal::Refusal;
 use transport::CommandTransport;
 
@@ -41,8 +41,6 @@ pub struct Client {
 pub struct Answer {
     /// The HTTP status code.
     pub status: StatusCode,
-    /// The value of the `X-Consul-Index` header.
-    pub index: Option<u64>,
     /// The response body. It is empty if the body was streamed to a writer.
     pub body: Bytes,
 }
@@ -56,19 +54,11 @@ impl Answer {
         let text = String::from_utf8_lossy(&self.body).trim_end().to_owned();
         Err(Error::Status { status: self.status, text })
     }
-
-    /// Returns the body if the status is 200, or `None` if it is 404. Any other status is an error.
-    ///
-    /// The error includes the response text only if that text explains why the request is invalid. This matches how
-    /// Consul's client reports failed key reads.
-    pub fn found(self) -> Result<Option<Bytes>, Error> {
-        if self.status == StatusCode::NOT_FOUND { Ok(None) } else { self.ok().map(Some).map_err(Error::without_text) }
-    }
 }
 
 impl From<Response> for Answer {
     fn from(response: Response) -> Self {
-        Self { status: response.status, index: response.index(), body: response.body }
+        Self { status: response.status, body: response.body }
     }
 }
 
@@ -112,15 +102,14 @@ impl Client {
     ) -> Result<Self, Error> {
         let Options { agent, datacenter, stale } = options;
         let config = agent.apply(Config::from_variables(variable)?);
-        let mut client = Self::of(Target::Socket(Dialer::new(&config)?), rpc, None, datacenter, stale);
+        let mut client = Self::of(Target(Dialer::new(&config)?), rpc, datacenter, stale);
         client.api = client.api.with_credentials(&config)?;
         Ok(client)
     }
 
-    fn of(target: Target, rpc: Option<String>, token: Option<String>, datacenter: String, stale: bool) -> Self {
+    fn of(target: Target, rpc: Option<String>, datacenter: String, stale: bool) -> Self {
         let transport = CommandTransport::new(target, rpc);
         let api = api_client::Client::with_transport(transport.clone())
-            .with_token(token.unwrap_or_default())
             .with_datacenter(datacenter)
             .with_stale_reads(stale)
             .with_timeout(None)
@@ -131,13 +120,7 @@ impl Client {
     /// Creates a client for the agent at `host:port`.
     #[must_use]
     pub fn at(authority: impl Into<String>) -> Self {
-        Self::of(Target::Socket(Dialer::plain(authority.into())), None, None, String::new(), false)
-    }
-
-    /// Creates a client for an agent that runs in this process.
-    #[must_use]
-    pub fn within(agent: Connector, token: Option<String>, datacenter: String, stale: bool) -> Self {
-        Self::of(Target::InProcess(agent), None, token, datacenter, stale)
+        Self::of(Target(Dialer::plain(authority.into())), None, String::new(), false)
     }
 
     /// Returns the underlying `api_client::Client`, which has typed methods for the API's endpoints. Its errors convert
@@ -156,7 +139,7 @@ impl Client {
         Ok(runtime()?.block_on(request(&self.api).into_future())?)
     }
 
-    /// Sends a request to a path under `/v1/`, ignoring `-stale`. Unlike `get` and `put`, this method is async, so
+    /// Sends a request to a path under `/v1/`, ignoring `-stale`. Unlike `get`, this method is async, so
     /// several requests can run concurrently.
     pub async fn ask(
         &self,
@@ -175,8 +158,7 @@ impl Client {
     }
 
     /// Returns the `stale` query parameter if stale reads are enabled.
-    #[must_use]
-    pub fn staleness(&self) -> Option<(&'static str, &'static str)> {
+    fn staleness(&self) -> Option<(&'static str, &'static str)> {
         self.api.has_stale_reads().then_some(("stale", ""))
     }
 
@@ -184,21 +166,6 @@ impl Client {
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Error> {
         let query: Vec<_> = query.iter().copied().chain(self.staleness()).collect();
         runtime()?.block_on(self.ask(&Method::GET, path, &query, ""))
-    }
-
-    /// Sends a PUT request to a path under `/v1/`.
-    pub fn put(&self, path: &str, query: &[(&str, &str)], body: impl Into<Bytes>) -> Result<Answer, Error> {
-        runtime()?.block_on(self.ask(&Method::PUT, path, query, body))
-    }
-
-    /// Sends a DELETE request to a path under `/v1/`.
-    pub fn delete(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Error> {
-        runtime()?.block_on(self.ask(&Method::DELETE, path, query, ""))
-    }
-
-    /// Sends a POST request without a body to a path under `/v1/`.
-    pub fn post(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Error> {
-        runtime()?.block_on(self.ask(&Method::POST, path, query, ""))
     }
 
     /// Sends a GET request and streams the response body to `out`, because the body may not fit in memory. If the
@@ -211,31 +178,6 @@ impl Client {
     /// `None` if the user interrupts the command.
     pub fn follow(&self, path: &str, query: &[(&str, &str)], out: &mut dyn Write) -> Result<Option<Answer>, Error> {
         runtime()?.block_on(until_interrupted(stream(self.request(&Method::GET, path, query), out))).transpose()
-    }
-
-    /// Sends a PUT request and streams its body from `from`, because the body may not fit in memory. `length` is the
-    /// size of the body in bytes, if known.
-    pub fn upload(
-        &self,
-        path: &str,
-        from: impl Read + Send + Unpin + 'static,
-        length: Option<u64>,
-    ) -> Result<Answer, Error> {
-        self.upload_with(path, &[], from, length)
-    }
-
-    /// Uploads a body like [`upload`](Self::upload), with query parameters.
-    ///
-    /// # Errors
-    /// Fails if the agent is unreachable or the source cannot be read.
-    pub fn upload_with(
-        &self,
-        path: &str,
-        query: &[(&str, &str)],
-        from: impl Read + Send + Unpin + 'static,
-        length: Option<u64>,
-    ) -> Result<Answer, Error> {
-        self.call(|_| self.request(&Method::PUT, path, query).upload(body_from(from), length)).map(Answer::from)
     }
 
     /// Checks that the agent accepts a connection.
@@ -251,12 +193,11 @@ impl Client {
 /// Sends a request, and writes the body to `out` if the status is 200.
 async fn stream(request: Request, out: &mut dyn Write) -> Result<Answer, Error> {
     let (head, body) = request.stream().await?.into_parts();
-    let index = head.headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
     let body = match head.status {
         StatusCode::OK => copy(body, out).await.map(|()| Bytes::new())?,
         _ => body.collect(usize::MAX).await.map_err(api_client::Error::from)?,
     };
-    Ok(Answer { status: head.status, index, body })
+    Ok(Answer { status: head.status, body })
 }
 
 /// Writes each chunk of a body to `out` as it arrives.
@@ -404,13 +345,10 @@ mod tests {
 
     #[test]
     fn unexpected_statuses_use_consul_messages() {
-        let answer =
-            |status, body: &'static str| Answer { status, index: None, body: Bytes::from_static(body.as_bytes()) };
+        let answer = |status, body: &'static str| Answer { status, body: Bytes::from_static(body.as_bytes()) };
         let error = answer(StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader").ok().unwrap_err();
         assert_eq!(error.to_string(), "Unexpected response code: 500 (No cluster leader)");
-        let error = answer(StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader").found().unwrap_err();
-        assert_eq!(error.to_string(), "Unexpected response code: 500");
-        assert!(answer(StatusCode::NOT_FOUND, "").found().unwrap().is_none());
+        assert_eq!(error.without_text().to_string(), "Unexpected response code: 500");
     }
 
     #[test]

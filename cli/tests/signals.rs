@@ -87,13 +87,12 @@ impl Agent {
 
     /// Waits until a node has acknowledged an `exec` job.
     fn wait_for_job(&self) {
-        until("the job runs", || self.keys().contains("/ack\"").then_some(()));
+        until("the job runs", || self.keys().iter().any(|key| key.ends_with("/ack")).then_some(()));
     }
 
     /// Returns the keys of all `exec` jobs.
-    fn keys(&self) -> String {
-        let keys = self.client.get("kv/_rexec", &[("keys", "")]).and_then(|answer| answer.found()).unwrap();
-        String::from_utf8(keys.unwrap_or_default().into()).unwrap()
+    fn keys(&self) -> Vec<String> {
+        self.client.call(|api| api.kv().keys("_rexec", "")).unwrap()
     }
 }
 
@@ -128,7 +127,7 @@ fn sighup_and_sigquit_interrupt_an_exec_job() {
         agent.wait_for_job();
         exec.signal(signal);
         assert_eq!(exec.ended(), Some(1), "{signal:?}");
-        assert_eq!(agent.keys(), "", "{signal:?}");
+        assert_eq!(agent.keys(), [""; 0], "{signal:?}");
     }
 }
 
@@ -157,7 +156,7 @@ fn lost_lock_is_a_failure_only_with_child_exit_code() {
         let line = format!("trap 'exit 0' TERM; echo $LICTOR_LOCK_SESSION > {}; {work}", file.display());
         let mut lock = agent.run("", &[&["lock"], options, &["-lock-delay=0s", "p", &line]].concat());
         let session = line_in(&file);
-        agent.client.put(&format!("session/destroy/{session}"), &[], "").unwrap().ok().unwrap();
+        agent.client.call(|api| async { api.sessions().destroy(&session).await }).unwrap();
         assert_eq!(lock.ended(), Some(code));
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use api_client::http_transport::Dialer;
 pub(super) use api_client::http_transport::Stream;
-use lictor_http::Connector;
 use lictor_runtime::tls;
 use lictor_runtime::tls::rustls::{self, CertificateError};
 use tokio::time::timeout;
@@ -15,10 +14,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The agent that a command calls.
 #[derive(Debug)]
-pub(super) enum Target {
-    Socket(Dialer),
-    InProcess(Connector),
-}
+pub(super) struct Target(pub(super) Dialer);
 
 /// The reason why connecting to an agent failed.
 pub(super) enum Failure {
@@ -31,31 +27,28 @@ pub(super) enum Failure {
 impl Target {
     /// Returns the value of the `Host` header.
     pub(super) fn host(&self) -> &str {
-        if let Self::Socket(dialer) = self { dialer.host() } else { "localhost" }
+        self.0.host()
     }
 
     /// Returns the path that precedes `/v1/`.
     pub(super) fn path_prefix(&self) -> &str {
-        if let Self::Socket(dialer) = self { dialer.path_prefix() } else { "" }
+        self.0.path_prefix()
     }
 
     /// Returns the part of the agent's URLs before `/v1/`, for error messages.
     pub(super) fn origin(&self) -> String {
-        let scheme = if matches!(self, Self::Socket(dialer) if dialer.is_encrypted()) { "https" } else { "http" };
+        let scheme = if self.0.is_encrypted() { "https" } else { "http" };
         format!("{scheme}://{}{}", self.host(), self.path_prefix())
     }
 
     /// Returns the network type and address, such as `tcp 127.0.0.1:8500`, for error messages.
     pub(super) fn address(&self) -> String {
-        if let Self::Socket(dialer) = self { dialer.to_string() } else { "the in-process agent".to_owned() }
+        self.0.to_string()
     }
 
     /// Opens a connection.
     pub(super) async fn connect(&self) -> Result<Box<dyn Stream>, Failure> {
-        let dialer = match self {
-            Self::Socket(dialer) => dialer,
-            Self::InProcess(agent) => return Ok(Box::new(dial(agent.connect()).await.map_err(Failure::Dial)?)),
-        };
+        let Self(dialer) = self;
         let stream = dial(dialer.dial()).await.map_err(|reason| match dialer.port_hint() {
             Some(hint) => Failure::Dial(format!("{reason}; {hint}")),
             None => Failure::Dial(reason),

@@ -63,7 +63,7 @@ pub fn not_ignored(signals: &[Signal]) -> Vec<Signal> {
 }
 
 /// Runs `future` until it completes or the user interrupts the process. Returns `None` after an interrupt.
-pub async fn until_interrupted<T>(future: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn until_interrupted<T>(future: impl Future<Output = T>) -> Option<T> {
     let interrupted = async {
         if not_ignored(&[Signal::INT]).is_empty() || tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
