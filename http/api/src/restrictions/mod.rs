@@ -11,6 +11,7 @@ mod tests;
 use std::net::IpAddr;
 
 use http::StatusCode;
+use lictor_core::case::without_case;
 use lictor_core::gossip::Network;
 
 use crate::path;
@@ -122,7 +123,18 @@ impl Restrictions {
     }
 }
 
-/// Returns whether `text` starts with `prefix`. Ignores ASCII case unless `is_exact` is set.
+/// Returns whether `text` starts with `prefix`. Ignores case as the catalog does, unless `is_exact` is set.
 fn starts_with(text: &[u8], prefix: &[u8], is_exact: bool) -> bool {
-    text.get(..prefix.len()).is_some_and(|start| start == prefix || !is_exact && start.eq_ignore_ascii_case(prefix))
+    if is_exact {
+        return text.starts_with(prefix);
+    }
+    if text.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)) {
+        return true;
+    }
+    if text.is_ascii() && prefix.is_ascii() {
+        return false;
+    }
+    // The lowercase of a letter can have another length, so the whole text is converted.
+    let [text, prefix] = [text, prefix].map(String::from_utf8_lossy);
+    without_case(&text).starts_with(&*without_case(&prefix))
 }

@@ -11,6 +11,17 @@ fn parse(blocked: &[&str], writers: &[&str]) -> Result<Restrictions, String> {
 }
 
 #[test]
+fn blocked_node_is_blocked_in_every_spelling() {
+    let restrictions = parse(&["/v1/catalog/node/%C3%84rger", "/v1/health/node/k", "/v1/kv/%C3%84"], &[]).unwrap();
+    for path in ["/v1/catalog/node/Ärger", "/v1/catalog/node/äRGER1", "/v1/health/node/\u{212a}"] {
+        assert!(restrictions.blocks(path.as_bytes()), "{path}");
+    }
+    for path in ["/v1/catalog/node/arger", "/v1/kv/ä"] {
+        assert!(!restrictions.blocks(path.as_bytes()), "{path}");
+    }
+}
+
+#[test]
 fn only_keys_are_case_sensitive() {
     let restrictions = parse(&["/v1/kv/a%20b", "/v1/kv/.", "/v1/kv/%2A", "/v1/catalog/node/db"], &[]).unwrap();
     for path in ["/v1/kv/a b/c", "/v1/kv/.hidden", "/v1/kv/*", "/v1/catalog/node/DB1"] {

@@ -145,3 +145,17 @@ pub(super) fn find_node(response: &Response, name: &str) -> Option<Response> {
     let value = Some(NodeServices { node: Arc::clone(&instance.node), services: Vec::new() });
     Some(Response::NodeServices(Read { meta, value }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_found_in_any_case() {
+        let node = Arc::new(Node { name: "Ärger".to_owned(), ..Node::default() });
+        let instance = health::Instance { node, service: Arc::default(), checks: Vec::new() };
+        let response = Response::HealthOf(Read { meta: ReadMeta::default(), value: vec![instance] });
+        assert!(find_node(&response, "ärger").is_some());
+        assert!(find_node(&response, "arger").is_none());
+    }
+}
