@@ -3,6 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
+
 /// The state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
@@ -25,27 +28,18 @@ pub(crate) fn ids() -> impl Iterator<Item = i32> {
 
 /// Returns the state of a process, or `None` if it does not exist.
 pub(crate) fn read(id: i32) -> Option<Process> {
-    parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{id}/stat")).ok()?))
+    parse(&fs::read(format!("/proc/{id}/stat")).ok()?)
 }
 
-fn parse(stat: &str) -> Option<Process> {
-    // The positions after the program's name, which may itself contain spaces and parentheses.
-    const STATE: usize = 0;
-    const PARENT: usize = 1;
-    const GROUP: usize = 2;
-    const SESSION: usize = 3;
-    const THREADS: usize = 17;
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-
-    // The state is that of the main thread, which can exit before the others.
-    let is_zombie = matches!(*fields.get(THREADS)?, "0" | "1") && matches!(fields[STATE], "Z" | "X");
-    let id = |position: usize| fields[position].parse().ok();
+fn parse(stat: &[u8]) -> Option<Process> {
+    let stat = Stat::from_read(stat).ok()?;
     Some(Process {
-        parent: id(PARENT)?,
-        group: id(GROUP)?,
-        session: id(SESSION)?,
-        is_stopped: fields[STATE] == "T",
-        is_zombie,
+        parent: stat.ppid,
+        group: stat.pgrp,
+        session: stat.session,
+        is_stopped: stat.state == 'T',
+        // The state is that of the main thread, which can exit before the others.
+        is_zombie: stat.num_threads <= 1 && matches!(stat.state, 'Z' | 'X'),
     })
 }
 
@@ -56,9 +50,9 @@ mod tests {
     #[test]
     fn process_counts_until_its_last_thread_has_exited() {
         for (state, threads, is_zombie) in [("S", 1, false), ("T", 1, false), ("Z", 2, false), ("Z", 1, true)] {
-            let stat = format!("9 (a) Z (b) {state} 1 7 5 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 100");
+            let stat = format!("9 (a) Z (b) {state} 1 7 5 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads}{}", " 0".repeat(32));
             let expected = Process { parent: 1, group: 7, session: 5, is_stopped: state == "T", is_zombie };
-            assert_eq!(parse(&stat), Some(expected), "{stat}");
+            assert_eq!(parse(stat.as_bytes()), Some(expected), "{stat}");
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The async runtime and the signal handling of commands that connect to an agent.
 
-use std::fs;
 use std::pin::{Pin, pin};
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
 use rustix::process::Signal;
 
 use super::Error;
@@ -52,13 +53,13 @@ impl Drop for Runtime {
 }
 
 /// Returns `signals` without those that this process is set to ignore. Returns all of `signals` if `/proc` is
-/// unavailable. Call this function before installing signal handlers.
+/// unavailable. Real-time signals never count as ignored. Call this function before installing signal handlers.
 ///
 /// A process can inherit ignored signals from a parent such as `nohup` or a shell. The parent expects the process to
 /// survive those signals.
 #[must_use]
 pub fn not_ignored(signals: &[Signal]) -> Vec<Signal> {
-    let ignored = ignored(&fs::read_to_string("/proc/self/status").unwrap_or_default());
+    let ignored = Stat::from_file("/proc/self/stat").map_or(0, |stat| stat.sigignore);
     signals.iter().copied().filter(|signal| ignored & bit(*signal) == 0).collect()
 }
 
@@ -73,12 +74,6 @@ pub(super) async fn until_interrupted<T>(future: impl Future<Output = T>) -> Opt
         output = future => Some(output),
         () = interrupted => None,
     }
-}
-
-/// Parses the bit mask of ignored signals from the contents of `/proc/self/status`.
-fn ignored(status: &str) -> u64 {
-    let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// Returns the bit that represents `signal` in a signal mask.
@@ -111,10 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn ignored_signals_are_read_from_the_status() {
-        let status = "Name:\tlictor\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\nSigCgt:\t0000000000000002\n";
-        assert_eq!(ignored(status), bit(Signal::HUP) | bit(Signal::PIPE));
-        assert_eq!(ignored(""), 0);
+    fn ignored_signals_are_left_out() {
         assert_eq!(not_ignored(&[Signal::USR1, Signal::PIPE]), [Signal::USR1], "every Rust program ignores SIGPIPE");
     }
 }

@@ -4,10 +4,11 @@
 //! user of a TCP connection is unknown.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use lictor_core::registrations::LocalUser;
+use procfs_core::net::TcpNetEntries;
+use procfs_core::{ExplicitSystemInfo, FromReadSI as _};
 use tokio::sync::Semaphore;
 
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
@@ -64,43 +65,23 @@ fn may_be_unmapped(id: u32) -> bool {
     id == overflow.unwrap_or(65_534) && !fs::read_to_string("/proc/self/uid_map").is_ok_and(maps_all)
 }
 
+/// Returns the user ID of the open socket from `client` to `server`.
 fn search_tables(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    // The parser of socket tables needs only the byte order.
+    let is_little_endian = cfg!(target_endian = "little");
+    let system = ExplicitSystemInfo { boot_time_secs: 0, ticks_per_second: 0, page_size: 0, is_little_endian };
+    let parse = |path| TcpNetEntries::from_read(File::open(path).ok()?, &system).ok();
+    let plain = |address: SocketAddr| (address.ip().to_canonical(), address.port());
+
     // An IPv6 socket can hold an IPv4 connection, so the addresses do not determine the table.
-    let tables = TABLES.iter().filter_map(|path| File::open(path).ok());
-    let mut rows = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
-    rows.find_map(|row| owner_in_row(&row, client, server))
-}
-
-/// Returns the user ID in a row of a socket table, if the row describes an open socket from `client` to `server`.
-fn owner_in_row(row: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
-    let is_at = |field: &str, address: SocketAddr| {
-        parse_address(field) == Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
-    };
-    let mut fields = row.split_whitespace().skip(1);
-    if !is_at(fields.next()?, client) || !is_at(fields.next()?, server) {
-        return None;
-    }
-
-    let id = fields.nth(4)?;
-    let inode = fields.nth(1)?;
-    // A socket that its process has closed has no inode, and may be listed as root's.
-    if inode == "0" { None } else { id.parse().ok() }
-}
-
-/// Parses an address such as `0100007F:2134`. The IP address consists of 32-bit words in the machine's byte order.
-fn parse_address(field: &str) -> Option<SocketAddr> {
-    let (words, port) = field.split_once(':')?;
-    let mut octets = [0; 16];
-    for (at, chunk) in octets.chunks_mut(4).take(words.len() / 8).enumerate() {
-        let word = u32::from_str_radix(words.get(at * 8..at * 8 + 8)?, 16).ok()?;
-        chunk.copy_from_slice(&word.to_ne_bytes());
-    }
-    let ip = match words.len() {
-        8 => IpAddr::from(*octets.first_chunk::<4>()?),
-        32 => IpAddr::from(octets).to_canonical(),
-        _ => return None,
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+    let mut sockets = TABLES.into_iter().filter_map(parse).flat_map(|table| table.0);
+    let socket = sockets.find(|socket| {
+        // A socket that its process has closed has no inode, and may be listed as root's.
+        socket.inode != 0
+            && plain(socket.local_address) == plain(client)
+            && plain(socket.remote_address) == plain(server)
+    })?;
+    Some(socket.uid)
 }
 
 #[cfg(all(test, target_os = "linux"))]

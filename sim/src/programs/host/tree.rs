@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The maximum number of passes over the process table when sending one signal.
@@ -29,7 +31,7 @@ pub(super) fn signal_descendants(root: u32, signal: Signal) {
 fn descendants(root: u32) -> Vec<u32> {
     let with_parent = |entry: fs::DirEntry| {
         let process: u32 = entry.file_name().to_str()?.parse().ok()?;
-        Some((process, parent(&fs::read(entry.path().join("stat")).ok()?)?))
+        Some((process, Stat::from_file(entry.path().join("stat")).ok()?.ppid.cast_unsigned()))
     };
     let mut others: Vec<(u32, u32)> =
         fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(with_parent).collect();
@@ -39,19 +41,4 @@ fn descendants(root: u32) -> Vec<u32> {
         next += 1;
     }
     found.split_off(1)
-}
-
-/// Parses the parent's process ID from the content of `/proc/PID/stat`. The ID is the second field after the process
-/// name. The process name may contain any bytes.
-fn parent(stat: &[u8]) -> Option<u32> {
-    let fields = stat.rsplit(|byte| *byte == b')').next()?;
-    std::str::from_utf8(fields).ok()?.split_whitespace().nth(1)?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn process_name_cannot_forge_parent_id() {
-        assert_eq!(super::parent(b"12 (a) S 1 \xff) S 34 12 0"), Some(34));
-    }
 }
