@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use clap::{Arg, Command};
+use textwrap::{Options, WordSplitter};
 
 use crate::client::CONNECTION_OPTIONS;
 use crate::error::CommandError;
@@ -205,18 +206,9 @@ fn write_missing_options(text: &mut String, name: &str, command: &Command) {
 
 /// Writes an indented line, wrapped between words to at most [`WIDTH`] columns.
 fn write_wrapped(text: &mut String, indent: &str, line: &str) {
-    let mut words = line.split(' ');
-    let mut row = format!("{indent}{}", words.next().unwrap_or_default());
-    for word in words {
-        if row.chars().count() + word.chars().count() < WIDTH {
-            row.push(' ');
-        } else {
-            let _ = writeln!(text, "{row}");
-            indent.clone_into(&mut row);
-        }
-        row.push_str(word);
-    }
-    let _ = writeln!(text, "{}", row.trim_end());
+    let options = Options::new(WIDTH).initial_indent(indent).subsequent_indent(indent);
+    let options = options.break_words(false).word_splitter(WordSplitter::NoHyphenation);
+    let _ = writeln!(text, "{}", textwrap::fill(line, options).trim_end());
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::fmt::{self, Write as _};
 use std::ops::Range;
 
 use lictor_core::time::{Duration, Instant};
+use textwrap::{Options, WordSplitter};
 
 use super::HostName;
 
@@ -143,15 +144,8 @@ pub(crate) fn shorten(text: &str, width: usize) -> Cow<'_, str> {
 }
 
 /// Wraps a text at word boundaries into lines of about `width` characters.
-pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        match lines.last_mut() {
-            Some(line) if line.len() + word.len() < width => *line += &format!(" {word}"),
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
+pub(crate) fn wrap(text: &str, width: usize) -> Vec<Cow<'_, str>> {
+    textwrap::wrap(text, Options::new(width).break_words(false).word_splitter(WordSplitter::NoHyphenation))
 }
 
 /// Formats a duration with about three significant digits.
