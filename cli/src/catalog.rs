@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use api_client::Query;
-use api_client::types::{CatalogService, Node};
 use clap::Subcommand;
+use lictor_client::Query;
+use lictor_client::types::{CatalogService, Node};
 
 use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
@@ -224,7 +224,7 @@ fn with_filters<T>(query: Query<T>, meta: &[(&str, &str)], near: &str, filter: &
 fn run_query<T: 'static>(
     options: Options,
     doing: &str,
-    query: impl FnOnce(&api_client::Client) -> Query<T>,
+    query: impl FnOnce(&lictor_client::Client) -> Query<T>,
 ) -> Result<T, CommandError> {
     let failed = |error: Error| CommandError(format!("Error {doing}: {error}"));
     Client::new(options).and_then(|client| client.call(query)).map_err(failed)

@@ -1,4 +1,4 @@
-//! The HTTP client that the commands use. It configures [`api_client`] from options and environment variables, runs
+//! The HTTP client that the commands use. It configures [`lictor_client`] from options and environment variables, runs
 //! requests to completion, and formats errors like Consul's commands.
 
 mod connection;
@@ -10,15 +10,15 @@ mod transport;
 
 use std::io::{Read, Write};
 
-use api_client::http_transport::Dialer;
-use api_client::transport::{Body, TransportError};
-use api_client::{Config, Request, Response};
 use bytes::Bytes;
 use connection::Target;
 pub use error::Error;
 use hyper::{Method, StatusCode};
 #[doc(inline)]
 pub use lictor_agent::support::go::file_reason as go_file_reason;
+use lictor_client::http_transport::Dialer;
+use lictor_client::transport::{Body, TransportError};
+use lictor_client::{Config, Request, Response};
 pub use lictor_http::parse::go_boolean;
 pub use options::{Agent, AgentOptions, CONNECTION_OPTIONS, Options};
 use process::until_interrupted;
@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// A client for an agent's HTTP API. Each request uses a new connection and has no timeout.
 #[derive(Debug)]
 pub struct Client {
-    api: api_client::Client,
+    api: lictor_client::Client,
     transport: CommandTransport,
 }
 
@@ -109,7 +109,7 @@ impl Client {
 
     fn of(target: Target, rpc: Option<String>, datacenter: String, stale: bool) -> Self {
         let transport = CommandTransport::new(target, rpc);
-        let api = api_client::Client::with_transport(transport.clone())
+        let api = lictor_client::Client::with_transport(transport.clone())
             .with_datacenter(datacenter)
             .with_stale_reads(stale)
             .with_timeout(None)
@@ -123,18 +123,18 @@ impl Client {
         Self::of(Target(Dialer::plain(authority.into())), None, String::new(), false)
     }
 
-    /// Returns the underlying `api_client::Client`, which has typed methods for the API's endpoints. Its errors convert
+    /// Returns the underlying `lictor_client::Client`, which has typed methods for the API's endpoints. Its errors convert
     /// into [`Error`].
     #[must_use]
-    pub const fn api(&self) -> &api_client::Client {
+    pub const fn api(&self) -> &lictor_client::Client {
         &self.api
     }
 
     /// Runs a request of the typed client and blocks until it completes. Must not be called from within an async
     /// runtime.
-    pub fn call<'a, T, F>(&'a self, request: impl FnOnce(&'a api_client::Client) -> F) -> Result<T, Error>
+    pub fn call<'a, T, F>(&'a self, request: impl FnOnce(&'a lictor_client::Client) -> F) -> Result<T, Error>
     where
-        F: IntoFuture<Output = api_client::Result<T>>,
+        F: IntoFuture<Output = lictor_client::Result<T>>,
     {
         Ok(runtime()?.block_on(request(&self.api).into_future())?)
     }
@@ -195,14 +195,14 @@ async fn stream(request: Request, out: &mut dyn Write) -> Result<Answer, Error> 
     let (head, body) = request.stream().await?.into_parts();
     let body = match head.status {
         StatusCode::OK => copy(body, out).await.map(|()| Bytes::new())?,
-        _ => body.collect(usize::MAX).await.map_err(api_client::Error::from)?,
+        _ => body.collect(usize::MAX).await.map_err(lictor_client::Error::from)?,
     };
     Ok(Answer { status: head.status, body })
 }
 
 /// Writes each chunk of a body to `out` as it arrives.
 pub async fn copy(mut body: Body, out: &mut dyn Write) -> Result<(), Error> {
-    while let Some(chunk) = body.chunk().await.map_err(api_client::Error::from)? {
+    while let Some(chunk) = body.chunk().await.map_err(lictor_client::Error::from)? {
         out.write_all(&chunk).and_then(|()| out.flush()).map_err(Error::Output)?;
     }
     Ok(())

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use api_client::endpoints::agent::Pool;
-use api_client::types::Member;
+use lictor_client::endpoints::agent::Pool;
+use lictor_client::types::Member;
 use lictor_core::case::same_name;
 
 use crate::client::{AgentOptions, Client, Error};

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api_client::endpoints::agent::Pool;
+use lictor_client::endpoints::agent::Pool;
 
 use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};

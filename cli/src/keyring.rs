@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use api_client::types::Keyring;
 use hyper::StatusCode;
+use lictor_client::types::Keyring;
 
 use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};

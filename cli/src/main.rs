@@ -49,8 +49,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use lictor::{client, line};
 use lictor_agent::support::{child, regexp, signals};
-use lictor_client::{client, line};
 use lictor_runtime::guard;
 #[cfg(test)]
 use lictor_test_signals as _;

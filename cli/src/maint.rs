@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use api_client::types::Check;
+use lictor_client::types::Check;
 use serde_json::json;
 
 use crate::client::{Agent, Client, Error, Options};

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
-use api_client::endpoints::agent::Pool;
-use api_client::types::Member;
+use lictor_client::endpoints::agent::Pool;
+use lictor_client::types::Member;
 use lictor_core::config::{BUILD_TAG, OTHER_DATACENTER_TAG};
 
 use crate::client::{AgentOptions, Client, Error};

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api_client::types::{self, AgentConfig, DatacenterCoordinates, NodeCoordinate};
+use lictor_client::types::{self, AgentConfig, DatacenterCoordinates, NodeCoordinate};
 use lictor_core::case::same_name;
 use lictor_core::coordinate::{Coordinate, DIMENSIONS, distance};
 use serde_json::json;

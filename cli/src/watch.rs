@@ -4,12 +4,12 @@ mod changes;
 
 use std::process::ExitCode;
 
-use api_client::http::Method;
-use api_client::watch::Subject;
-use api_client::{Indexed, Response};
 use clap::ArgAction;
 use hyper::StatusCode;
 use lictor_agent::watch::{Handler, SubjectOptions, check_filter, filtered_watch, next_change};
+use lictor_client::http::Method;
+use lictor_client::watch::Subject;
+use lictor_client::{Indexed, Response};
 use lictor_runtime::guard::Guard;
 
 use crate::client::{self, Client, Error, Options};

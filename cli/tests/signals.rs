@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use lictor_client::client::Client;
+use lictor::client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use support::until;
 

@@ -1,7 +1,7 @@
 //! Options and requests that the `acl` commands share.
 
-pub(super) use api_client::endpoints::acl::Kind;
-use api_client::endpoints::acl::{Acl, Record};
+pub(super) use lictor_client::endpoints::acl::Kind;
+use lictor_client::endpoints::acl::{Acl, Record};
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::ser::{PrettyFormatter, Serializer};
@@ -94,7 +94,7 @@ impl Api {
     /// Sends a request and waits for the result. `failure` is the prefix of the error message.
     pub(super) fn call<'a, T, F>(&'a self, failure: &str, request: impl FnOnce(Acl<'a>) -> F) -> Result<T, CommandError>
     where
-        F: IntoFuture<Output = api_client::Result<T>>,
+        F: IntoFuture<Output = lictor_client::Result<T>>,
     {
         self.client.call(|api| request(api.acl())).map_err(|error| match error.decoding_problem() {
             Some(problem) => CommandError(format!("Cannot parse the agent's response: {problem}")),

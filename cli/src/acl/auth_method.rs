@@ -1,7 +1,7 @@
 //! The `lictor acl auth-method` subcommands, which create, read, update, delete and list auth methods.
 
-use api_client::endpoints::acl::AuthMethod;
 use clap::builder::NonEmptyStringValueParser;
+use lictor_client::endpoints::acl::AuthMethod;
 use serde_json::{Map, Value};
 
 use super::api::{Api, Common, Kind};

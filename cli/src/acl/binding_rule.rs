@@ -1,7 +1,7 @@
 //! The `lictor acl binding-rule` subcommands, which create, read, update, delete and list binding rules.
 
-use api_client::endpoints::acl::BindingRule;
 use clap::builder::NonEmptyStringValueParser;
+use lictor_client::endpoints::acl::BindingRule;
 
 use super::api::{Api, Common, ID_CHARS, Kind, only_id};
 use super::{Outcome, auth_method, key_and_value, print};

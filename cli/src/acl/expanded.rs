@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api_client::endpoints::acl::{Link, Record};
+use lictor_client::endpoints::acl::{Link, Record};
 use serde_json::Value;
 
 use super::api::{Api, Kind};

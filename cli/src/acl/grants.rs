@@ -1,6 +1,6 @@
 //! Options that attach policies and identities to a token or a role.
 
-use api_client::endpoints::acl::{Link, NodeIdentity, Record, ServiceIdentity};
+use lictor_client::endpoints::acl::{Link, NodeIdentity, Record, ServiceIdentity};
 
 use super::api::{Api, Kind};
 use crate::error::CommandError;

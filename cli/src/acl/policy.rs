@@ -1,6 +1,6 @@
 //! The `lictor acl policy` subcommands, which create, read, update, delete and list policies.
 
-use api_client::endpoints::acl::Record;
+use lictor_client::endpoints::acl::Record;
 
 use super::api::{Api, Common, Kind, One};
 use super::{Outcome, argument};

@@ -1,6 +1,6 @@
 //! Formats ACL records as text for the `acl` commands. The labels match Consul's, because scripts search for them.
 
-use api_client::endpoints::acl::{AuthMethod, BindingRule, Link, Record};
+use lictor_client::endpoints::acl::{AuthMethod, BindingRule, Link, Record};
 
 use super::api::Kind;
 use crate::line::one_line;

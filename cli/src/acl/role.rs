@@ -1,6 +1,6 @@
 //! The `lictor acl role` subcommands, which create, read, update, delete and list roles.
 
-use api_client::endpoints::acl::Record;
+use lictor_client::endpoints::acl::Record;
 
 use super::Outcome;
 use super::api::{Api, Common, Kind, One};

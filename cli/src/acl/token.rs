@@ -1,6 +1,6 @@
 //! The `lictor acl token` subcommands, which create, clone, read, update, delete and list tokens.
 
-use api_client::endpoints::acl::{NodeIdentity, Record};
+use lictor_client::endpoints::acl::{NodeIdentity, Record};
 
 use super::api::{Api, Common, Kind};
 use super::grants::{Grants, links, node_identity, service_identity};

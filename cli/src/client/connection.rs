@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use api_client::http_transport::Dialer;
-pub(super) use api_client::http_transport::Stream;
+use lictor_client::http_transport::Dialer;
+pub(super) use lictor_client::http_transport::Stream;
 use lictor_runtime::tls;
 use lictor_runtime::tls::rustls::{self, CertificateError};
 use tokio::time::timeout;

@@ -119,15 +119,15 @@ impl Error {
     }
 }
 
-impl From<api_client::Error> for Error {
-    fn from(error: api_client::Error) -> Self {
+impl From<lictor_client::Error> for Error {
+    fn from(error: lictor_client::Error) -> Self {
         let broken = |reason| Self::Broken { method: "Request", url: "to the agent failed".to_owned(), reason };
         match error {
-            api_client::Error::Transport(error) => {
+            lictor_client::Error::Transport(error) => {
                 error.into_cause().downcast().map_or_else(|other| broken(other.to_string()), |ours| *ours)
             }
-            api_client::Error::Timeout(_) => broken("i/o timeout".to_owned()),
-            api_client::Error::Status { status, text } => Self::Status { status, text },
+            lictor_client::Error::Timeout(_) => broken("i/o timeout".to_owned()),
+            lictor_client::Error::Status { status, text } => Self::Status { status, text },
             other => Self::Unsupported(other.to_string()),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use api_client::Config;
+use lictor_client::Config;
 
 /// The heading of the connection options in help texts.
 pub const CONNECTION_OPTIONS: &str = "Connection options";

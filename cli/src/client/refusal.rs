@@ -3,9 +3,9 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use api_client::transport::Body;
 use futures_util::TryStreamExt as _;
 use hyper::{Method, Request, Response, StatusCode};
+use lictor_client::transport::Body;
 
 /// The maximum number of bytes to keep from a response body.
 const MAX_TEXT_BYTES: usize = 4 << 10;

@@ -5,12 +5,12 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::http_transport::HttpError;
-use api_client::transport::{Body, BoxFuture, TransportError};
-use api_client::{HttpTransport, Transport};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use hyper::{Method, Request, Response};
+use lictor_client::http_transport::HttpError;
+use lictor_client::transport::{Body, BoxFuture, TransportError};
+use lictor_client::{HttpTransport, Transport};
 use tokio::net::TcpStream;
 
 use super::connection::{Failure, Stream, Target, dial};

@@ -6,12 +6,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::endpoints::agent::Pool;
-use api_client::endpoints::session::NewSession;
-use api_client::types::{self, ExecChunk, ExecInbox};
-use api_client::{Client, Error, Query};
 use bytes::Bytes;
 use hyper::Method;
+use lictor_client::endpoints::agent::Pool;
+use lictor_client::endpoints::session::NewSession;
+use lictor_client::types::{self, ExecChunk, ExecInbox};
+use lictor_client::{Client, Error, Query};
 use lictor_core::api::agent::{AgentInfo, Member, MemberStatus, Settings};
 use lictor_core::api::kv::{Entry, PutMode};
 use lictor_core::api::session::{Behavior, Session, Ttl};
@@ -305,7 +305,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Mutex;
 
-    use api_client::transport::{Body, BoxFuture, Transport, TransportError};
+    use lictor_client::transport::{Body, BoxFuture, Transport, TransportError};
     use lictor_core::api::filter::Criteria;
     use lictor_core::api::refined;
     use serde_json::Value;

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use api_client::types::{Entry, KeyDiff, KeyDifference};
+use lictor_client::types::{Entry, KeyDiff, KeyDifference};
 use similar::TextDiff;
 
 use super::CommandError;

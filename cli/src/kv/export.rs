@@ -3,11 +3,11 @@
 use std::fmt::Display;
 use std::io::{self, BufWriter, Write};
 
-use api_client::endpoints::kv::Page;
-use api_client::types::{Entry, EntryWithTtl};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
+use lictor_client::endpoints::kv::Page;
+use lictor_client::types::{Entry, EntryWithTtl};
 use lictor_core::api::kv::MAX_PAGE_KEYS;
 
 use super::{CommandError, hint_if_empty, only_key};
@@ -112,14 +112,14 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
 }
 
 /// Reads the first page. If the agent or its servers do not support paging, this page contains all entries.
-async fn first_page(api: &api_client::Client, prefix: &str) -> api_client::Result<Page<EntryWithTtl>> {
+async fn first_page(api: &lictor_client::Client, prefix: &str) -> lictor_client::Result<Page<EntryWithTtl>> {
     // Probe for paging support with a listing of keys only. That response is small even if the agent ignores the limit.
     match api.kv().keys_page(prefix, "/", 1).await {
         Ok(_) => api.kv().list_page(prefix, MAX_PAGE_KEYS).await,
         // If the agent supports paging but its servers do not, the agent responds with status 503.
         Err(
-            api_client::Error::Unsupported(_)
-            | api_client::Error::Status { status: StatusCode::SERVICE_UNAVAILABLE, .. },
+            lictor_client::Error::Unsupported(_)
+            | lictor_client::Error::Status { status: StatusCode::SERVICE_UNAVAILABLE, .. },
         ) => {
             let entries = api.kv().list(prefix).await?;
             Ok(Page::only(entries.into_iter().map(EntryWithTtl::from).collect()))
@@ -129,7 +129,7 @@ async fn first_page(api: &api_client::Client, prefix: &str) -> api_client::Resul
 }
 
 /// Returns whether a key with `prefix` was written or deleted after `index`. Reads only the keys, not their values.
-async fn has_changed(api: &api_client::Client, prefix: &str, index: u64) -> api_client::Result<bool> {
+async fn has_changed(api: &lictor_client::Client, prefix: &str, index: u64) -> lictor_client::Result<bool> {
     let mut next = None;
     loop {
         let page = api.kv().keys_page(prefix, "", MAX_PAGE_KEYS).starting_after(next).indexed().await?;

@@ -2,9 +2,9 @@
 
 use std::io::{self, IsTerminal as _, Write};
 
-use api_client::types::Entry;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lictor_client::types::Entry;
 
 use super::moment::Moment;
 use super::selection::Selection;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_client::types::{Entry, HistoryPrefix, KeyHistory, KeyVersion};
+use lictor_client::types::{Entry, HistoryPrefix, KeyHistory, KeyVersion};
 use lictor_core::duration;
 use serde_json::json;
 

@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use api_client::Op;
 use hyper::{Method, StatusCode};
+use lictor_client::Op;
 use lictor_http::kv_export;
 
 use super::{CommandError, normalized, put};

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use api_client::types::{KeyDiff, RollbackOutcome};
+use lictor_client::types::{KeyDiff, RollbackOutcome};
 use lictor_core::api::history::{MAX_ROLLBACK_BYTES, MAX_ROLLBACK_KEYS};
 
 use super::moment::Moment;

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use api_client::endpoints::history;
+use lictor_client::endpoints::history;
 
 use super::{CommandError, normalized, only_argument, only_key};
 use crate::client::{Client, Error};
@@ -45,7 +45,7 @@ impl Selection {
     }
 
     /// Returns the history endpoints for these keys.
-    pub(super) fn history<'a>(&'a self, api: &'a api_client::Client) -> history::Selection<'a> {
+    pub(super) fn history<'a>(&'a self, api: &'a lictor_client::Client) -> history::Selection<'a> {
         if self.is_prefix { api.history().tree(&self.name) } else { api.history().key(&self.name) }
     }
 

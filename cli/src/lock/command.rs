@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 
-use api_client::lock;
+use lictor_client::lock;
 use lictor_core::duration;
 use lictor_runtime::child::GRACE;
 use lictor_runtime::guard::Guard;

@@ -8,9 +8,9 @@ mod terminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use api_client::lock::{self, KEY, Lock, LockError, LockOptions, Semaphore, Sequencer, below};
 use clap::ArgAction;
 use futures_util::FutureExt as _;
+use lictor_client::lock::{self, KEY, Lock, LockError, LockOptions, Semaphore, Sequencer, below};
 use lictor_core::duration;
 use lictor_runtime::guard::Guard;
 use rustix::process::Signal;
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn errors_use_consul_messages() {
-        let error = api_client::Error::Status { status: hyper::StatusCode::FORBIDDEN, text: "no".to_owned() };
+        let error = lictor_client::Error::Status { status: hyper::StatusCode::FORBIDDEN, text: "no".to_owned() };
         for (error, reason) in [
             (LockError::Conflict(lock::LockKind::Lock), "Existing key does not match lock use"),
             (LockError::InUse(lock::LockKind::Semaphore), "Semaphore in use"),

@@ -1,6 +1,6 @@
 //! `lictor members -versions`: shows each member's build and the protocol versions that it supports.
 
-use api_client::types::Member;
+use lictor_client::types::Member;
 use lictor_core::config::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 
 /// The column titles of the table.

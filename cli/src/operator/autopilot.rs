@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use api_client::types::{Autopilot, ClusterHealth};
 use clap::{ArgAction, Subcommand};
+use lictor_client::types::{Autopilot, ClusterHealth};
 use serde_json::json;
 
 use crate::client::{Client, Options};

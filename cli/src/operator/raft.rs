@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-use api_client::types::{RaftConfiguration, RaftServer};
 use clap::Subcommand;
+use lictor_client::types::{RaftConfiguration, RaftServer};
 
 use super::recover;
 use crate::client::{Client, Error, Options};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_client::types::{RaftConfiguration, RaftServer};
 use futures_util::future::join_all;
 use hyper::Method;
+use lictor_client::types::{RaftConfiguration, RaftServer};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! `lictor services update`: changes the tags, metadata or weights of a registered service.
 
-use api_client::endpoints::agent::ServiceUpdate;
+use lictor_client::endpoints::agent::ServiceUpdate;
 
 use super::register::pair;
 use crate::client::{Client, Options};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_client::types::Check;
+use lictor_client::types::Check;
 use lictor_core::api::catalog;
 use lictor_core::api::health::{CRITICAL, UNKNOWN, WARNING};
 use lictor_core::causes::{Cause, Findings, Report, summary};

@@ -1,6 +1,6 @@
 //! The output of `lictor status -format=json`.
 
-use api_client::types::AgentInfo;
+use lictor_client::types::AgentInfo;
 use lictor_core::causes::Severity;
 use lictor_core::status::{Backups, Kind, Warning};
 use serde_json::{Value, json};

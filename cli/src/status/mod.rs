@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
 
-use api_client::endpoints::agent::Pool;
-use api_client::types::{AgentInfo, ClusterHealth, Member};
 use hyper::StatusCode;
+use lictor_client::endpoints::agent::Pool;
+use lictor_client::types::{AgentInfo, ClusterHealth, Member};
 use lictor_core::api::operator::Writes;
 use lictor_core::status::{self, Backups, Observations, UNUSED_PREFIX, Warning};
 use serde_json::Value;

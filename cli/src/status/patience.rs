@@ -25,9 +25,9 @@ impl PatientClient {
     }
 
     /// Runs a request like [`Client::call`]. Once one request has used up its retries, no other is retried.
-    pub(super) fn call<'a, T, F>(&'a self, request: impl Fn(&'a api_client::Client) -> F) -> Result<T, Error>
+    pub(super) fn call<'a, T, F>(&'a self, request: impl Fn(&'a lictor_client::Client) -> F) -> Result<T, Error>
     where
-        F: IntoFuture<Output = api_client::Result<T>>,
+        F: IntoFuture<Output = lictor_client::Result<T>>,
     {
         for _ in 0..RETRIES.0.min(self.retries_left.get()) {
             match self.client.call(&request) {

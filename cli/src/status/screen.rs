@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use api_client::types::{ClusterHealth, Member, ServerHealth};
+use lictor_client::types::{ClusterHealth, Member, ServerHealth};
 use lictor_core::config::BUILD_TAG;
 use lictor_core::duration;
 use lictor_core::identity::LOG_ID_TAG;
@@ -305,7 +305,7 @@ fn rounded(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use api_client::types::{AgentInfo, Check};
+    use lictor_client::types::{AgentInfo, Check};
     use lictor_core::api::health::SERF_CHECK_ID;
     use lictor_core::api::operator::Writes;
     use lictor_core::status::Observations;

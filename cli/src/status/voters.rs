@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use api_client::types::Member;
+use lictor_client::types::Member;
 
 use super::patience::PatientClient;
 

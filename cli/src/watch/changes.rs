@@ -2,8 +2,8 @@
 
 use std::io::{self, Write as _};
 
-use api_client::changes::{ChangeStream, Update, UpdateKind};
-use api_client::types::{ChangeEvent, Entry, ServiceHealth};
+use lictor_client::changes::{ChangeStream, Update, UpdateKind};
+use lictor_client::types::{ChangeEvent, Entry, ServiceHealth};
 
 use crate::client::{Client, Error};
 use crate::error::CommandError;

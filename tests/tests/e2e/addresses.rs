@@ -131,7 +131,7 @@ fn commands_and_the_client_keep_the_path_of_a_url() {
 
     assert_eq!(list_datacenters(&address).stdout, b"dc1\n");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let datacenters = runtime.block_on(async { api_client::Client::new(&address).catalog().datacenters().await });
+    let datacenters = runtime.block_on(async { lictor_client::Client::new(&address).catalog().datacenters().await });
     assert_eq!(datacenters.unwrap(), ["dc1"]);
     assert_eq!(requests.join().unwrap(), ["GET /behind/proxy/v1/catalog/datacenters HTTP/1.1"; 2]);
 }

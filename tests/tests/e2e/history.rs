@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::process::Command;
 
-use api_client::{Client, Error};
+use lictor_client::{Client, Error};
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining};
 use lictor_tests::{Agent, binary, require_full_size, until};

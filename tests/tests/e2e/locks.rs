@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use api_client::{Client, LockError, LockOptions};
+use lictor_client::{Client, LockError, LockOptions};
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{
     client as client_options, joining, leader, own_address, server_of, wait_for_members, wait_for_voters,

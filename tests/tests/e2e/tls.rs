@@ -175,7 +175,7 @@ fn verify_incoming_https_requires_a_client_certificate() {
     };
     assert_eq!(get(Some(&authority)), "1\n");
     let get_by_library = |unset: &str| {
-        let config = api_client::Config::from_variables(|name| match name {
+        let config = lictor_client::Config::from_variables(|name| match name {
             _ if name.contains(unset) => None,
             "CONSUL_HTTP_ADDR" => Some(address.clone()),
             "CONSUL_CACERT" => Some(authority.text("consul-agent-ca.pem")),
@@ -183,7 +183,7 @@ fn verify_incoming_https_requires_a_client_certificate() {
             "CONSUL_CLIENT_KEY" => Some(authority.text("dc1-cli-consul-0-key.pem")),
             _ => None,
         });
-        let client = api_client::Client::from_config(&config.unwrap())?;
+        let client = lictor_client::Client::from_config(&config.unwrap())?;
         tokio::runtime::Runtime::new().unwrap().block_on(client.kv().get("a").into_future())
     };
     assert_eq!(get_by_library("TOKEN").unwrap().unwrap().text(), Some("1"));
