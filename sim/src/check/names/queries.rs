@@ -6,6 +6,7 @@ use lictor_core::api::catalog::Meta;
 use lictor_core::api::health::Instance;
 use lictor_core::api::prepared::{ExecutedQuery, Query, Request, Service};
 use lictor_core::api::{self, Error, Reply, Response};
+use lictor_core::case::same_name;
 use lictor_model::State;
 
 use super::{has_tag, instances_of, is_healthy};
@@ -189,7 +190,7 @@ impl Execution<'_> {
         };
         let (mut sorted, shown) = (distances(expected), distances(actual));
         sorted.sort();
-        let is_at_origin = |instance: &Instance| instance.node.name.eq_ignore_ascii_case(origin);
+        let is_at_origin = |instance: &Instance| same_name(&instance.node.name, origin);
         if !expected.iter().any(is_at_origin) {
             return sorted.starts_with(&shown);
         }

@@ -10,6 +10,7 @@ use lictor_core::api::prepared::{self, Query, Request as Prepared, Template};
 use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
 use lictor_core::api::{Consistency, ReadOptions, Request};
+use lictor_core::case::same_name;
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 
@@ -145,8 +146,7 @@ impl<'a> Draw<'a> {
     fn session(&mut self) -> String {
         let takes_any = self.rng.one_in(8);
         let sessions = self.world.record.model.latest().sessions.values();
-        let found =
-            any(self.rng, sessions.filter(|session| takes_any || session.node.eq_ignore_ascii_case(&self.node)));
+        let found = any(self.rng, sessions.filter(|session| takes_any || same_name(&session.node, &self.node)));
         found.map_or_else(|| UNKNOWN_ID.to_owned(), |session| session.id.to_string())
     }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::api::catalog::{self, Filter, Node, NodeServices};
 use crate::api::{Read, ReadMeta, Request, Response, health, prepared};
+use crate::case::{same_name, without_case};
 use crate::rng::Rng;
-use crate::rules::acl::without_case;
 use crate::state::prepared::shuffle;
 use crate::state::store::catalog::{is_passing, selector};
 
@@ -141,7 +141,21 @@ pub(super) fn find_node(response: &Response, name: &str) -> Option<Response> {
         Response::Executed(read) if read.value.failovers == 0 => (&read.value.instances, read.meta),
         _ => return None,
     };
-    let instance = instances.iter().find(|instance| instance.node.name.eq_ignore_ascii_case(name))?;
+    let instance = instances.iter().find(|instance| same_name(&instance.node.name, name))?;
     let value = Some(NodeServices { node: Arc::clone(&instance.node), services: Vec::new() });
     Some(Response::NodeServices(Read { meta, value }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_found_in_any_case() {
+        let node = Arc::new(Node { name: "Ärger".to_owned(), ..Node::default() });
+        let instance = health::Instance { node, service: Arc::default(), checks: Vec::new() };
+        let response = Response::HealthOf(Read { meta: ReadMeta::default(), value: vec![instance] });
+        assert!(find_node(&response, "ärger").is_some());
+        assert!(find_node(&response, "arger").is_none());
+    }
 }
