@@ -7,6 +7,7 @@ use lictor_core::api::Error;
 use lictor_core::dns::{self, Answer, Lookup};
 use lictor_core::rng::Rng;
 use lictor_http::{Hooks, Options, Server, within_process};
+use lictor_runtime::dns::Soa;
 use lictor_runtime::dns::message::{Request, Transport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Runtime;
@@ -32,9 +33,9 @@ async fn connection(input: &[u8]) {
     let owner = Arc::new(Mutex::new(Owner::new(1)));
     let (listener, connector) = within_process();
     let options = Options { datacenter: "dc1".into(), ..Options::default() };
-    let _server = Server::start(vec![listener], &options, Hooks::default(), move |call| {
-        let reply = owner.lock().unwrap_or_else(PoisonError::into_inner).call(call);
-        async move { reply.unwrap_or(Err(Error::ShuttingDown)) }
+    let _server = Server::start(vec![listener], &options, Hooks::default(), move |submission| {
+        let reply = owner.lock().unwrap_or_else(PoisonError::into_inner).call(submission.call);
+        async move { reply.unwrap_or(Err(Error::ShuttingDown)).into() }
     });
     let mut stream = connector.connect().await.expect("the server listens");
     let (mut reads, mut writes) = tokio::io::split(&mut stream);
@@ -101,7 +102,7 @@ pub(crate) fn dns(input: &[u8]) {
             }
         }
     };
-    assert!(!request.answered(&answer, &options, transport).is_empty(), "a question is answered");
+    assert!(!request.answered(&answer, &options, Soa::default(), transport).is_empty(), "a question is answered");
 }
 
 /// Returns sample DNS questions of each kind, with and without EDNS.

@@ -8,7 +8,7 @@ use lictor_core::agent::Agent;
 use lictor_core::api::{Call, Reply};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Incoming, Input, JobOutcome, Outgoing, Output};
+use lictor_core::io::{Input, JobOutcome, Output};
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::rpc::Body;
@@ -43,7 +43,7 @@ impl Owner {
         owner
     }
 
-    pub(crate) fn handle(&mut self, input: impl Into<Incoming>) {
+    pub(crate) fn handle(&mut self, input: impl Into<Input>) {
         self.agent.handle(self.now, input.into());
         self.settle();
     }
@@ -61,7 +61,7 @@ impl Owner {
     pub(crate) fn call(&mut self, call: Call) -> Option<Reply> {
         self.last_call += 1;
         let id = CallId(self.last_call);
-        self.handle(Input::Call { id, call });
+        self.handle(Input::Call { id, call, is_audited: false });
         for _ in 0..MAX_STEPS {
             while let Some((of, reply)) = self.replies.pop_front() {
                 if of == id {
@@ -76,27 +76,22 @@ impl Owner {
 
     /// Carries out all of the agent's pending outputs.
     fn settle(&mut self) {
-        while let Some(outgoing) = self.agent.poll() {
-            let output = match outgoing {
-                Outgoing::Output(output) => output,
-                Outgoing::Packet(to, packet) => Output::Message { to, envelope: packet.envelope().clone() },
-                _ => continue,
-            };
+        while let Some(output) = self.agent.poll() {
             let input = match output {
                 Output::Persist(write) => Input::Persisted(write.seq),
                 Output::Job(job) => Input::JobDone { id: job.id, outcome: JobOutcome::Done },
                 Output::Reserve { file, size, .. } => Input::Reserved { file, size, granted: true },
-                Output::Reply { id, reply } => {
-                    self.replies.push_back((id, reply));
+                Output::Reply { id, completion } => {
+                    self.replies.push_back((id, completion.reply));
                     continue;
                 }
-                Output::Message { envelope, .. } => {
-                    self.sent.push(envelope.body);
+                Output::Packet { packet, .. } => {
+                    self.sent.push(packet.into_envelope().body);
                     continue;
                 }
                 _ => continue,
             };
-            self.agent.handle(self.now, input.into());
+            self.agent.handle(self.now, input);
         }
     }
 }

@@ -12,7 +12,7 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, ExecMessage, OutputSource};
 use lictor_core::time::{Duration, Instant};
-use lictor_core::wire::{self, Frame};
+use lictor_core::wire;
 use uuid::Uuid;
 
 use crate::owner::{Owner, server};
@@ -101,8 +101,8 @@ pub(crate) fn messages(input: &[u8]) {
         frame[6] = 0;
         let (header, body) = frame.split_first_chunk().expect("a frame has a header");
         assert_eq!(wire::body_length(header), Ok(part.len()));
-        if let Ok(Frame::Envelope(envelope)) = wire::decode_body(header, body) {
-            owner.handle(Input::Message(envelope));
+        if let Ok(wire::Content::Packet(packet)) = wire::decode_content(header, body) {
+            owner.handle(packet);
         }
         // Also read the part as a packet of protocol 11.
         let mut header = *header;
@@ -113,7 +113,7 @@ pub(crate) fn messages(input: &[u8]) {
         }
         // Most random envelopes are misaddressed, so also accept a bare body and wrap it in a valid envelope.
         if let Ok(body) = wire::decode::<Body>(part) {
-            owner.handle(Input::Message(envelope(body)));
+            owner.handle(Input::Packet(envelope(body).into()));
         }
         owner.wait();
     }

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Consistency, ReadOptions, Response, status};
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
 use lictor_core::id::PeerId;
 use lictor_core::raft::Configuration;
-use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime, Storage};
+use lictor_runtime::{CheckTls, DataDir, GossipSockets, Handle, Options, Runtime, Storage};
 
 const VALUE: &[u8] = &[b'v'; 64];
 
@@ -77,6 +78,9 @@ fn start(count: usize, root: Option<&Path>) -> Vec<Runtime> {
             connections_per_address: None,
             seed: address.port().into(),
             guard: None,
+            reconnect_timeout: None,
+            checks: CheckSettings::default(),
+            check_tls: CheckTls::default(),
         })
         .expect("cannot start the server")
     };
@@ -86,7 +90,7 @@ fn start(count: usize, root: Option<&Path>) -> Vec<Runtime> {
 async fn leader(servers: &[Runtime]) -> Handle {
     loop {
         for server in servers {
-            let reply = server.handle().call(Call::new(status::Request::Leader)).await;
+            let reply = server.handle().call(Call::new(status::Request::Leader)).await.reply;
             if matches!(reply, Ok(Response::Leader(Some(leader))) if leader == server.address()) {
                 return server.handle();
             }
@@ -122,7 +126,7 @@ async fn run(
                 let mut n = caller as u64 * 7919;
                 while begun.elapsed() < length {
                     let asked = Instant::now();
-                    handle.call(call(n)).await.expect("the request failed");
+                    handle.call(call(n)).await.reply.expect("the request failed");
                     latencies.push(asked.elapsed());
                     n += 1;
                     // Reads never yield, so they would starve the other callers on this thread.

@@ -17,10 +17,11 @@ use std::time::{Duration, Instant};
 
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Response, agent, operator, status};
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
 use lictor_core::id::PeerId;
 use lictor_core::raft::Configuration;
-use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime};
+use lictor_runtime::{CheckTls, DataDir, GossipSockets, Handle, Options, Runtime};
 use tokio::task::JoinHandle;
 
 /// The number of closed-loop writers. The initial fill uses a multiple of this number.
@@ -104,7 +105,7 @@ async fn fill(handle: &Handle, parameters: &Parameters) {
             let (handle, value) = (handle.clone(), value.clone());
             tokio::spawn(async move {
                 for n in (writer..keys).step_by(usize::try_from(WRITERS * 4).expect("the writer count fits in usize")) {
-                    handle.call(put(n, value.clone())).await.expect("the write failed");
+                    handle.call(put(n, value.clone())).await.reply.expect("the write failed");
                 }
             })
         })
@@ -127,7 +128,7 @@ async fn grow(handle: &Handle) {
     let writes: Vec<_> = (0..8)
         .map(|n| {
             let (handle, value) = (handle.clone(), value.clone());
-            tokio::spawn(async move { handle.call(put_under(format!("growth/{n}"), value)).await })
+            tokio::spawn(async move { handle.call(put_under(format!("growth/{n}"), value)).await.reply })
         })
         .collect();
     for write in writes {
@@ -201,7 +202,7 @@ async fn write_at_a_rate(
         tokio::time::sleep_until(due.into()).await;
         let (handle, call) = (handle.clone(), put(scattered(n, keys), value.clone()));
         writes.spawn(async move {
-            handle.call(call).await.expect("the write failed");
+            handle.call(call).await.reply.expect("the write failed");
             due.elapsed()
         });
         while let Some(latency) = writes.try_join_next() {
@@ -223,7 +224,7 @@ async fn write_when_answered(
     let mut n = writer << 32;
     while !stop.load(Ordering::Relaxed) {
         let asked = Instant::now();
-        handle.call(put(scattered(n, keys), value.clone())).await.expect("the write failed");
+        handle.call(put(scattered(n, keys), value.clone())).await.reply.expect("the write failed");
         latencies.push(asked.elapsed());
         n += 1;
     }
@@ -302,6 +303,9 @@ impl Cluster {
             connections_per_address: None,
             seed: n as u64,
             guard: None,
+            reconnect_timeout: None,
+            checks: CheckSettings::default(),
+            check_tls: CheckTls::default(),
         })
         .expect("cannot start the server")
     }
@@ -318,7 +322,7 @@ impl Cluster {
         loop {
             for (n, server) in self.servers.iter().enumerate() {
                 let Some(server) = server else { continue };
-                let reply = server.handle().call(Call::new(status::Request::Leader)).await;
+                let reply = server.handle().call(Call::new(status::Request::Leader)).await.reply;
                 if matches!(reply, Ok(Response::Leader(Some(leader))) if leader == self.addresses[n]) {
                     return (n, server.handle());
                 }
@@ -350,7 +354,7 @@ impl Cluster {
     /// Adds a server, and waits until it has installed a snapshot.
     async fn join(&self, n: usize, leader: &Handle) {
         let request = operator::Request::AddPeer { id: id(n), address: self.addresses[n] };
-        leader.call(Call::new(request)).await.expect("cannot add the server");
+        leader.call(Call::new(request)).await.reply.expect("cannot add the server");
         while last_snapshot(&self.handle(n)).await == 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -359,7 +363,7 @@ impl Cluster {
     /// Removes a server from the cluster, and deletes its data directory.
     async fn leave(&mut self, n: usize, leader: &Handle) {
         let request = operator::Request::RemovePeer(operator::Peer::Id(id(n).0.to_string()));
-        leader.call(Call::new(request)).await.expect("cannot remove the server");
+        leader.call(Call::new(request)).await.reply.expect("cannot remove the server");
         self.servers[n].take().expect("the server is not running").abort().await;
         std::fs::remove_dir_all(self.directory(n)).expect("cannot remove the data directory");
     }
@@ -376,7 +380,7 @@ fn id(n: usize) -> PeerId {
 }
 
 async fn last_snapshot(handle: &Handle) -> u64 {
-    match handle.call(Call::new(agent::Request::AgentInfo)).await {
+    match handle.call(Call::new(agent::Request::AgentInfo)).await.reply {
         Ok(Response::AgentInfo(itself)) => {
             itself.stats["raft"]["last_snapshot_index"].parse().expect("the index is not a number")
         }

@@ -79,18 +79,9 @@ enum Stage {
 
 impl Child {
     /// Starts a command with additional environment variables. A `guard` kills the command if this process dies.
+    ///
+    /// If `output` is given, it receives the standard output and the standard error.
     pub async fn start(
-        program: &[String],
-        input: Option<BorrowedFd<'_>>,
-        variables: &[(&str, String)],
-        guard: Option<&Guard>,
-    ) -> io::Result<Self> {
-        Self::start_with_output(program, input, None, variables, guard).await
-    }
-
-    /// Starts a command like [`start`](Self::start), but redirects its standard output and standard error to `output`,
-    /// if given.
-    pub async fn start_with_output(
         program: &[String],
         input: Option<BorrowedFd<'_>>,
         output: Option<PipeWriter>,

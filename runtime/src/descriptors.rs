@@ -111,14 +111,6 @@ pub(crate) fn concurrent_checks() -> usize {
     (limit() / 8).max(1)
 }
 
-/// Returns the process's descriptor limit divided by `parts`. The result is at least 1 and does not exceed `most`.
-#[deprecated(note = "use `descriptors::Share`, which divides the open file limit among all uses without exceeding it")]
-#[must_use]
-pub fn share_of_files(parts: usize, most: usize) -> usize {
-    let limit = limit();
-    if limit == usize::MAX { most } else { (limit / parts).clamp(1, most) }
-}
-
 /// Returns how many descriptors this process may have open.
 fn limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX)

@@ -26,7 +26,6 @@ pub(crate) use locked_file::LockedFile;
 pub use system::FilesError;
 pub(crate) use system::{create_directory, is_full, parent, sync_directory, sync_entries};
 
-use self::file_tasks::FileTask;
 use crate::event::{Event, Inline};
 use crate::panic_abort;
 
@@ -92,7 +91,7 @@ pub(crate) enum DiskLink {
     /// from another thread, which saves two context switches per write.
     Memory(Vec<Input>),
     /// The channels to the log thread and the file task thread. Both threads respond through the agent's event queue.
-    Threads(Sender<Task>, Sender<FileTask>),
+    Threads(Sender<Task>, Sender<Job>),
 }
 
 // A failing disk thread terminates the process, so send errors on these channels need no handling.
@@ -114,21 +113,14 @@ impl DiskLink {
         match self {
             Self::Memory(answers) => answers.push(Input::JobDone { id: file_task.id, outcome: JobOutcome::Done }),
             Self::Threads(tasks, file_tasks) => {
-                for op in &file_task.ops {
+                // An unsynced task does not touch the log's files.
+                for op in file_task.ops.iter().filter(|_| file_task.is_synced) {
                     if let FileOp::Remove { file } = op {
                         drop(tasks.send(Task::Close(file.clone())));
                     }
                 }
-                drop(file_tasks.send(FileTask { job: file_task, is_synced: true }));
+                drop(file_tasks.send(file_task));
             }
-        }
-    }
-
-    /// Submits a file task that needs no sync. Such a task does not touch the log's files.
-    pub(crate) fn submit_unsynced_file_task(&mut self, job: Job) {
-        match self {
-            Self::Memory(_) => self.submit_file_task(job),
-            Self::Threads(_, file_tasks) => drop(file_tasks.send(FileTask { job, is_synced: false })),
         }
     }
 

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use lictor_core::agent::{Agent, View};
-use lictor_core::api::Extensions;
-use lictor_core::api::{Error, Reply};
+use lictor_core::api::{Completion, Error, Submission};
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
-use lictor_core::id::{CallId, JobId, WriteSeq};
-use lictor_core::io::{BackgroundTask, Incoming, Input, Outgoing, Output};
+use lictor_core::id::{CallId, WriteSeq};
+use lictor_core::io::{BackgroundTask, Input, Output};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
@@ -51,13 +50,9 @@ pub(crate) struct Driver {
     log_inputs: u64,
     io: Io,
     callers: HashMap<CallId, ReplySender, BuildHasherDefault<CounterHasher>>,
-    /// The extensions of the reply that the agent emits next.
-    extensions: Extensions,
-    /// The latest file task that needs no sync.
-    unsynced_task: Option<JobId>,
     /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
     /// agent's thread.
-    replies: Vec<(ReplySender, (Reply, Extensions))>,
+    replies: Vec<(ReplySender, Completion)>,
     /// Whether the agent was last told that the backlog of replies is full.
     has_full_backlog: bool,
     /// The view that the current batch has replaced. It is dropped after the replies are sent, so that no caller has to
@@ -116,8 +111,6 @@ impl Driver {
             log_inputs: 0,
             io,
             callers: HashMap::default(),
-            extensions: Extensions::default(),
-            unsynced_task: None,
             replies: Vec::new(),
             has_full_backlog: false,
             old_view: None,
@@ -145,14 +138,14 @@ impl Driver {
             && let Some(time) = clock::time_of_day()
         {
             self.next_time_of_day = now + TIME_OF_DAY_EVERY;
-            self.agent.handle_input(now, Input::TimeOfDay(time));
+            self.agent.handle(now, Input::TimeOfDay(time));
         }
         for sample in self.shared.samples.take() {
             self.agent.count_reads(now, &sample);
         }
         if self.shared.backlog.is_full(self.has_full_backlog) != self.has_full_backlog {
             self.has_full_backlog = !self.has_full_backlog;
-            self.agent.handle(now, Incoming::Backlog(self.has_full_backlog));
+            self.agent.handle(now, Input::Backlog(self.has_full_backlog));
         }
         for event in batch {
             if !self.feed(now, event) {
@@ -160,7 +153,7 @@ impl Driver {
             }
         }
         if self.timeout <= now {
-            self.agent.handle_input(now, Input::Timeout);
+            self.agent.handle(now, Input::Timeout);
         }
         self.drain_outputs();
         self.observer.observe_batch((now, self.shared.clock.now()), &mut self.agent, self.written, self.durable);
@@ -197,7 +190,7 @@ impl Driver {
     /// write may have been applied.
     pub(crate) fn finish(mut self) {
         for (id, caller) in self.callers.drain() {
-            let _ = caller.send((Err(self.agent.shutdown_error(id)), Extensions::default()));
+            let _ = caller.send(Err(self.agent.shutdown_error(id)).into());
         }
     }
 
@@ -205,39 +198,24 @@ impl Driver {
     fn feed(&mut self, now: Instant, event: Event) -> bool {
         match event {
             Event::Call { caller, .. } if self.stopping.is_some() => {
-                let _ = caller.send((Err(Error::ShuttingDown), Extensions::default()));
+                let _ = caller.send(Err(Error::ShuttingDown).into());
             }
-            Event::Call { id, call, extensions, caller } => {
+            Event::Call { id, submission: Submission { call, is_audited }, caller } => {
                 self.callers.insert(id, caller);
-                if extensions.is_empty() {
-                    self.agent.handle_input(now, Input::Call { id, call });
-                } else {
-                    self.agent.handle(now, Incoming::ExtendedCall(id, Box::new(call), extensions));
-                }
+                self.agent.handle(now, Input::Call { id, call, is_audited });
             }
             Event::Message(input, share) => {
-                if let Input::Message(envelope) = &input {
-                    self.observer.activity.observe_received(now, envelope);
+                if let Input::Packet(packet) = &input {
+                    self.observer.activity.observe_received(now, packet.envelope());
                 }
-                self.agent.handle_input(now, input);
-                drop(share);
-            }
-            Event::Packet(packet, share) => {
-                self.observer.activity.observe_received(now, packet.envelope());
-                self.agent.handle(now, Incoming::Packet(packet));
+                self.agent.handle(now, input);
                 drop(share);
             }
             Event::Inspection(inspection, inspector) => {
-                self.agent.handle(now, Incoming::Inspection(inspection));
+                self.agent.handle(now, Input::Inspection(inspection));
                 // The inspector may have stopped.
                 let _ = inspector.send(self.agent.conditions().to_vec());
             }
-            Event::Quota(settings) => self.agent.handle(now, Incoming::Quota(settings)),
-            Event::CheckSettings(settings) => {
-                self.io.checks.follow(settings);
-                self.agent.handle(now, Incoming::CheckSettings(settings));
-            }
-            Event::Drain => self.agent.handle(now, Incoming::Drain),
             Event::Wake => {}
             Event::Input(input) => {
                 self.log_inputs +=
@@ -246,11 +224,12 @@ impl Driver {
                     Input::Hangup { id } => drop(self.callers.remove(id)),
                     Input::Persisted(seq) => self.durable = *seq,
                     Input::Child { id, event: child::Event::Ended(_) } => self.io.children.remove(*id),
+                    Input::CheckSettings(settings) => self.io.checks.follow(*settings),
                     // The check was cancelled after it had already finished.
                     Input::CheckDone { id, .. } if !self.io.checks.ended(*id) => return true,
                     _ => {}
                 }
-                self.agent.handle_input(now, input);
+                self.agent.handle(now, input);
             }
             // The requester may no longer be waiting.
             Event::Statistics(asker) => drop(asker.send(self.observer.statistics(&self.agent))),
@@ -266,33 +245,12 @@ impl Driver {
     /// Performs all outputs of the agent. In-memory storage responds immediately, which may produce further outputs.
     fn drain_outputs(&mut self) {
         loop {
-            while let Some(outgoing) = self.agent.poll() {
-                let is_next_batch = matches!(outgoing, Outgoing::Output(Output::Publish(_))) && self.old_view.is_some();
+            while let Some(output) = self.agent.poll() {
+                let is_next_batch = matches!(output, Output::Publish(_)) && self.old_view.is_some();
                 if is_next_batch || self.replies.len() >= BATCH {
                     self.finish_batch();
                 }
-                match outgoing {
-                    Outgoing::Output(output) => self.carry_out(output),
-                    Outgoing::Packet(to, packet) => {
-                        self.observer.activity.observe_sent(|| self.shared.clock.now(), packet.envelope());
-                        self.io.peers.send(to, *packet);
-                    }
-                    Outgoing::RemotePacket(to, datacenter, packet) => {
-                        self.io.peers.send_remote(to, &datacenter, *packet);
-                    }
-                    Outgoing::Extensions(_, extensions) => self.extensions = extensions,
-                    Outgoing::Attribution(_, attribution) => {
-                        self.extensions = std::mem::take(&mut self.extensions).with_attribution(attribution);
-                    }
-                    Outgoing::HistoryDiscarded(prefix, index) => tracing::warn!(
-                        "kv: discarded the history of the prefix {:?}, because the write at index {index} changed too \
-                         many keys to record. Only a snapshot can restore the earlier versions",
-                        String::from_utf8_lossy(&prefix)
-                    ),
-                    Outgoing::Unsynced(id) => self.unsynced_task = Some(id),
-                    Outgoing::Identity(event) => tracing::warn!("cluster: {event}"),
-                    _ => {}
-                }
+                self.carry_out(output);
             }
             self.finish_batch();
             let answers = self.disk.take_answers();
@@ -305,7 +263,7 @@ impl Driver {
                 if let Input::Persisted(seq) = &input {
                     self.durable = *seq;
                 }
-                self.agent.handle_input(now, input);
+                self.agent.handle(now, input);
             }
         }
     }
@@ -313,10 +271,10 @@ impl Driver {
     /// Sends the buffered messages and replies.
     fn finish_batch(&mut self) {
         self.io.peers.flush();
-        for (caller, reply) in self.replies.drain(..) {
-            self.shared.backlog.add(&reply.0);
+        for (caller, completion) in self.replies.drain(..) {
+            self.shared.backlog.add(&completion.reply);
             // If the caller has just disconnected, it sends `Input::Hangup`, which runs the driver again.
-            let Err((reply, _)) = caller.send(reply) else { continue };
+            let Err(Completion { reply, .. }) = caller.send(completion) else { continue };
             self.shared.backlog.remove(&reply);
             if let Ok(response) = reply
                 && response.is_long()
@@ -337,26 +295,24 @@ impl Driver {
                 self.notices.log_tokens(&view);
                 self.old_view = Some(self.shared.view.swap(view));
             }
-            Output::Reply { id, reply } => {
-                let extensions = std::mem::take(&mut self.extensions);
+            Output::Reply { id, completion } => {
                 if let Some(caller) = self.callers.remove(&id) {
-                    self.replies.push((caller, (reply, extensions)));
+                    self.replies.push((caller, completion));
                 }
             }
             Output::Authenticate(encryption) => self.io.peers.authenticate(encryption),
-            Output::Message { to, envelope } => {
-                self.observer.activity.observe_sent(|| self.shared.clock.now(), &envelope);
-                self.io.peers.send(to, envelope);
+            Output::Packet { to, packet } => {
+                self.observer.activity.observe_sent(|| self.shared.clock.now(), packet.envelope());
+                self.io.peers.send(to, packet);
             }
             Output::Persist(write) => {
                 self.written = write.seq;
                 self.disk.submit(Task::Write(write));
             }
-            Output::Job(job) if self.unsynced_task == Some(job.id) => self.disk.submit_unsynced_file_task(job),
             Output::Job(job) => self.disk.submit_file_task(job),
             Output::Discard(store) => drop_in_background(store),
             Output::Reserve { file, size } => self.disk.submit(Task::Reserve { file, size }),
-            Output::MessageAbroad { to, datacenter, envelope } => self.io.peers.send_remote(to, &datacenter, envelope),
+            Output::RemotePacket { to, datacenter, packet } => self.io.peers.send_remote(to, &datacenter, packet),
             Output::Datagram { to, bytes } => self.io.lan.send(&Transmit::Datagram { to, bytes }),
             Output::Stream { to, bytes } => self.io.lan.send(&Transmit::Stream { to, bytes }),
             Output::Wan(transmit) => {
@@ -372,6 +328,12 @@ impl Driver {
             Output::RunCheck(check) => self.io.checks.start(check),
             Output::CancelCheck(id) => self.io.checks.cancel(id),
             Output::Child(action) => self.io.children.carry_out(action),
+            Output::HistoryDiscarded { prefix, index } => tracing::warn!(
+                "kv: discarded the history of the prefix {:?}, because the write at index {index} changed too many keys \
+                 to record. Only a snapshot can restore the earlier versions",
+                String::from_utf8_lossy(&prefix)
+            ),
+            Output::Identity(event) => tracing::warn!("cluster: {event}"),
             Output::Notice(notice) => {
                 self.observer.observe_notice(&notice);
                 self.notices.log(self.shared.clock.now(), &notice);

@@ -3,16 +3,16 @@
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
-use lictor_core::api::{Call, Extensions, Reply};
+use lictor_core::api::{Completion, Submission};
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::{Incoming, Input, Packet};
+use lictor_core::io::Input;
 use lictor_core::status::{Condition, Inspection};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::statistics::Statistics;
 
-/// The channel for a call's reply and the reply's extensions.
-pub(crate) type ReplySender = oneshot::Sender<(Reply, Extensions)>;
+/// The channel for a call's reply.
+pub(crate) type ReplySender = oneshot::Sender<Completion>;
 
 /// An event for the agent's thread.
 #[derive(Debug)]
@@ -21,15 +21,12 @@ pub(crate) enum Event {
     Call {
         /// An ID that is unique among the open calls.
         id: CallId,
-        call: Call,
-        extensions: Extensions,
+        submission: Submission,
         caller: ReplySender,
     },
     /// A message from a peer. The permit counts the message towards the memory limit for unprocessed messages, and is
     /// released once the agent has processed the message.
     Message(Input, OwnedSemaphorePermit),
-    /// A packet from a peer, with a permit like that of a message.
-    Packet(Box<Packet>, OwnedSemaphorePermit),
     /// Any other input.
     Input(Input),
     /// A request for statistics, with the channel for the response.
@@ -40,27 +37,10 @@ pub(crate) enum Event {
     /// they send this signal if doing so has moved the agent's next timeout earlier. A caller sends it when
     /// the backlog of replies has drained.
     Wake,
-    /// The server's memory limit and configured quota.
-    Quota(lictor_core::api::storage::Settings),
-    /// The reloaded settings for all checks.
-    CheckSettings(lictor_core::check_run::CheckSettings),
-    /// The announcement of a restart.
-    Drain,
     /// A request for a graceful shutdown.
     Shutdown,
     /// A request to stop immediately, as if the process had been killed.
     Abort,
-}
-
-impl Event {
-    /// Creates the event for something that has arrived from a peer.
-    pub(crate) fn received(incoming: Incoming, share: OwnedSemaphorePermit) -> Self {
-        match incoming {
-            Incoming::Input(input) => Self::Message(input, share),
-            Incoming::Packet(packet) => Self::Packet(packet, share),
-            other => unreachable!("a peer cannot send {other:?}"),
-        }
-    }
 }
 
 /// Lets another thread run the agent for one event, so that the agent's thread need not be woken. `inline.rs`

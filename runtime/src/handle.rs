@@ -10,8 +10,7 @@ use std::thread::available_parallelism;
 
 use arc_swap::ArcSwap;
 use lictor_core::agent::View;
-use lictor_core::api::audit::Attribution;
-use lictor_core::api::{Call, Error, Extensions, Reply, Request, kv};
+use lictor_core::api::{Completion, Error, Reply, Request, Submission, kv};
 use lictor_core::id::CallId;
 use lictor_core::io::{Input, Notice};
 use lictor_core::status::{Condition, Inspection};
@@ -63,21 +62,18 @@ impl Shared {
 
     /// Answers a call from a view if possible, and counts it.
     #[inline]
-    fn answer(&self, view: &View, now: Instant, call: &Call, asked: &Extensions) -> Option<(Reply, Extensions)> {
+    fn answer(&self, view: &View, now: Instant, Submission { call, is_audited }: &Submission) -> Option<Completion> {
         let reply = view.answer(now, call)?;
         self.samples.note(now, call, &reply);
 
-        let mut extensions = Extensions::default();
-        if asked.is_audited() {
-            extensions = extensions.with_attribution(view.attribution(call));
-        }
-        Some((reply, extensions))
+        let attribution = is_audited.then(|| view.attribution(call));
+        Some(Completion { attribution, ..reply.into() })
     }
 }
 
 /// Returns the answer of an agent that has stopped.
-fn shutting_down() -> (Reply, Extensions) {
-    (Err(Error::ShuttingDown), Extensions::default())
+fn shutting_down() -> Completion {
+    Err(Error::ShuttingDown).into()
 }
 
 /// A handle for calling a running agent from any thread. Cloning is cheap.
@@ -98,18 +94,12 @@ impl Handle {
     /// If possible, the call is answered from the published view. That happens on the current thread, or on a blocking
     /// thread if the read is expensive. All other calls go to the agent's thread. Dropping the future cancels a blocked
     /// query, but a write may still be applied. A stopped agent answers with [`Error::ShuttingDown`].
-    pub async fn call(&self, call: Call) -> Reply {
-        self.call_with(call, Extensions::default()).await.0
+    pub fn call(&self, call: impl Into<Submission>) -> impl Future<Output = Completion> {
+        // Converting first keeps a second copy of the call out of the future.
+        self.serve(call.into())
     }
 
-    /// Calls the agent like [`call`](Self::call), and also returns which token the call was checked against.
-    pub async fn call_audited(&self, call: Call) -> (Reply, Attribution) {
-        let (reply, extensions) = self.call_with(call, Extensions::default().audited()).await;
-        (reply, extensions.attribution().unwrap_or_default())
-    }
-
-    /// Calls the agent like [`call`](Self::call), with extensions beside the call and beside its reply.
-    pub async fn call_with(&self, call: Call, extensions: Extensions) -> (Reply, Extensions) {
+    async fn serve(&self, submission: Submission) -> Completion {
         if self.shared.closed.load(Ordering::Acquire) {
             return shutting_down();
         }
@@ -119,9 +109,8 @@ impl Handle {
             // Read the clock after loading the view, because the lease must be valid at some moment after the call
             // arrived.
             let view = self.shared.view.load();
-            let takes_long = view.takes_long(&call.request);
-            if !takes_long && let Some(answer) = self.shared.answer(&view, self.shared.clock.now(), &call, &extensions)
-            {
+            let takes_long = view.takes_long(&submission.call.request);
+            if !takes_long && let Some(answer) = self.shared.answer(&view, self.shared.clock.now(), &submission) {
                 return answer;
             }
             takes_long
@@ -129,19 +118,19 @@ impl Handle {
 
         if takes_long {
             // Boxing keeps the future of other calls small.
-            return Box::pin(self.call_long(call, extensions)).await;
+            return Box::pin(self.call_long(submission)).await;
         }
-        self.submit(call, extensions).await
+        self.submit(submission).await
     }
 
     /// Passes a call to the agent, and returns the future of its reply.
     #[inline]
-    fn submit(&self, call: Call, extensions: Extensions) -> OpenCall<'_> {
+    fn submit(&self, submission: Submission) -> OpenCall<'_> {
         let id = CallId(self.shared.next_call.fetch_add(1, Ordering::Relaxed));
         let (caller, reply) = oneshot::channel();
         // Proposing a write of one key takes little time, so it may run on this thread.
-        let is_short = matches!(call.request, Request::Kv(kv::Request::Put { .. }));
-        let event = Event::Call { id, call, extensions, caller };
+        let is_short = matches!(submission.call.request, Request::Kv(kv::Request::Put { .. }));
+        let event = Event::Call { id, submission, caller };
 
         let queued = if is_short { self.inline.try_call(event) } else { Some(event) };
         if let Some(event) = queued {
@@ -153,7 +142,7 @@ impl Handle {
 
     /// Answers an expensive read from the published view, using a blocking thread. If that is not possible, passes the
     /// call to the agent.
-    async fn call_long(&self, call: Call, extensions: Extensions) -> (Reply, Extensions) {
+    async fn call_long(&self, submission: Submission) -> Completion {
         let permit = Arc::clone(&self.shared.long_reads).acquire_owned().await;
         let view = self.shared.view.load_full();
         let now = self.shared.clock.now();
@@ -161,13 +150,13 @@ impl Handle {
         let reading = spawn_blocking(move || {
             // Hold the permit here, because the read continues even if the client stops waiting.
             let _permit = permit;
-            let answer = shared.answer(&view, now, &call, &extensions);
-            (answer, call, extensions)
+            let answer = shared.answer(&view, now, &submission);
+            (answer, submission)
         });
 
         match reading.await {
             Ok((Some(answer), ..)) => answer,
-            Ok((None, call, extensions)) => self.submit(call, extensions).await,
+            Ok((None, submission)) => self.submit(submission).await,
             Err(_) => shutting_down(),
         }
     }
@@ -205,13 +194,13 @@ impl Handle {
     /// Sets the server's memory limit and its configured quota for stored data.
     pub fn set_quota(&self, settings: lictor_core::api::storage::Settings) {
         // The agent may have stopped.
-        let _ = self.events.send(Event::Quota(settings));
+        let _ = self.events.send(Event::Input(Input::Quota(settings)));
     }
 
     /// Replaces the settings for all checks.
     pub fn set_check_settings(&self, settings: lictor_core::check_run::CheckSettings) {
         // The agent may have stopped.
-        let _ = self.events.send(Event::CheckSettings(settings));
+        let _ = self.events.send(Event::Input(Input::CheckSettings(settings)));
     }
 
     /// Returns the agent's clock.
@@ -225,7 +214,7 @@ impl Handle {
 struct OpenCall<'a> {
     handle: &'a Handle,
     id: CallId,
-    reply: oneshot::Receiver<(Reply, Extensions)>,
+    reply: oneshot::Receiver<Completion>,
     open: bool,
 }
 
@@ -240,13 +229,13 @@ impl OpenCall<'_> {
 }
 
 impl Future for OpenCall<'_> {
-    type Output = (Reply, Extensions);
+    type Output = Completion;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = ready!(Pin::new(&mut self.reply).poll(cx));
         self.open = false;
         let answer = reply.unwrap_or_else(|_| shutting_down());
-        self.note_taken(&answer.0);
+        self.note_taken(&answer.reply);
         Poll::Ready(answer)
     }
 }
@@ -255,8 +244,8 @@ impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         if self.open {
             self.reply.close();
-            if let Ok((reply, _)) = self.reply.try_recv() {
-                self.note_taken(&reply);
+            if let Ok(completion) = self.reply.try_recv() {
+                self.note_taken(&completion.reply);
             }
             // A stopped agent has already discarded the call.
             let _ = self.handle.events.send(Event::Input(Input::Hangup { id: self.id }));

@@ -57,11 +57,9 @@ mod udp;
 use lictor_test_signals as _;
 
 pub use bootstrap::{archive_checksum, bootstrap_directory};
-pub use check_runner::{CheckTls, run_once, run_once_with};
+pub use check_runner::{CheckTls, run_once};
 pub use clock::Clock;
 pub use data_dir::DataDir;
-#[allow(deprecated)]
-pub use descriptors::share_of_files;
 #[doc(hidden)]
 pub use discovery::{check_ec2_location, ignored_aws_settings};
 pub use disk::{FilesError, Quota};
@@ -72,5 +70,5 @@ pub use lictor_tls::{read_all, read_file};
 pub use new_file::NewFile;
 pub use process::shell;
 pub use random::random_seed;
-pub use runtime::{ExtraOptions, Options, Runtime, Storage};
+pub use runtime::{Options, Runtime, Storage};
 pub use takeover::plan_takeover;

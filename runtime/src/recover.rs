@@ -66,7 +66,7 @@ pub(crate) fn recover(
             recovery::PEERS
         );
     }
-    let recovered = match recovery::recover_server_within(&mut on_disk, id, recovery::LOG_BYTES) {
+    let recovered = match recovery::recover(&mut on_disk, Some(id), recovery::LOG_BYTES) {
         Ok(recovered) => recovered,
         // With its old ID, the server could vote twice in the same term. The new ID is therefore made durable before
         // anything else changes.
@@ -115,7 +115,7 @@ pub(crate) fn recover(
 /// Reads a server's data directory without changing it.
 pub(crate) fn inspect(directory: &Path) -> Result<Recovered, StartError> {
     let mut on_disk = OnDisk::of_server(directory);
-    recovery::recover(&mut on_disk).map_err(|failure| refusal(directory, failure))
+    recovery::recover(&mut on_disk, None, usize::MAX).map_err(|failure| refusal(directory, failure))
 }
 
 fn refusal(directory: &Path, failure: Failure<StartError>) -> StartError {

@@ -11,8 +11,8 @@ use lictor_core::agent::Agent;
 use lictor_core::api::Call;
 use lictor_core::api::agent::Request;
 use lictor_core::check_run::CheckSettings;
-use lictor_core::config::{AllowedNetworks, Config};
-use lictor_core::io::Notice;
+use lictor_core::config::Config;
+use lictor_core::io::{Input, Notice};
 use lictor_core::migration::script_default;
 use lictor_core::recovery::Recovered;
 use lictor_core::registrations::ScriptDefault;
@@ -71,14 +71,6 @@ pub struct Options {
     /// A helper program that kills health check commands and remote execution commands if the agent is killed. If
     /// `None`, those commands keep running until they exit.
     pub guard: Option<Guard>,
-}
-
-/// The options that were added after [`Options`], which cannot gain fields. The defaults have no effect.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct ExtraOptions {
-    /// The networks of the members that the agent gossips with.
-    pub networks: AllowedNetworks,
     /// The time after its failure at which the cluster removes this client agent.
     pub reconnect_timeout: Option<Duration>,
     /// The settings for all checks. [`Handle::set_check_settings`] replaces them.
@@ -137,40 +129,20 @@ impl Runtime {
     ///
     /// Fails if the log is unreadable or corrupt, or if a thread or socket cannot be set up.
     pub fn start(options: Options) -> Result<Self, StartError> {
-        Self::start_within(options, AllowedNetworks::default())
-    }
-
-    /// Starts an agent that gossips only with members in the given networks.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`start`](Self::start).
-    pub fn start_within(options: Options, networks: AllowedNetworks) -> Result<Self, StartError> {
-        Self::start_advertising(options, networks, None)
-    }
-
-    /// Starts an agent like [`start_within`](Self::start_within). A client agent asks the cluster to remove it once it has
-    /// been failed for `reconnect_timeout`.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`start`](Self::start).
-    pub fn start_advertising(
-        options: Options,
-        networks: AllowedNetworks,
-        reconnect_timeout: Option<Duration>,
-    ) -> Result<Self, StartError> {
-        Self::start_with(options, ExtraOptions { networks, reconnect_timeout, ..ExtraOptions::default() })
-    }
-
-    /// Starts an agent with further options.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`start`](Self::start).
-    pub fn start_with(options: Options, extra: ExtraOptions) -> Result<Self, StartError> {
-        let ExtraOptions { networks, reconnect_timeout, checks, check_tls } = extra;
-        let Options { mut config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard } = options;
+        let Options {
+            mut config,
+            storage,
+            listener,
+            gossip,
+            wan,
+            tls,
+            connections_per_address,
+            seed,
+            guard,
+            reconnect_timeout,
+            checks,
+            check_tls,
+        } = options;
         let gossip_address = gossip.address().map_err(StartError::Gossip)?;
         let address = match &listener {
             Some(listener) => listener.local_addr().map_err(StartError::Listen)?,
@@ -209,15 +181,15 @@ impl Runtime {
         config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
         // Large messages are mostly writes, so an agent with room for fewer writes also queues fewer messages.
         let unread_bytes = config.limits.uncommitted_bytes.saturating_mul(2);
-        let mut agent = Agent::start_within(config, networks, seed, recovered, clock.now());
+        let mut agent = Agent::start(config, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
         if checks != CheckSettings::default() {
             // The first runs begin at once, and the first sync would publish the restored output.
-            agent.handle(clock.now(), lictor_core::io::Incoming::CheckSettings(checks));
+            agent.handle(clock.now(), Input::CheckSettings(checks));
         }
         if let Some(timeout) = reconnect_timeout {
             // The first join must carry the tag, because the agent may die before it gossips an update.
-            agent.handle(clock.now(), lictor_core::io::Incoming::ReconnectTimeout(timeout));
+            agent.handle(clock.now(), Input::ReconnectTimeout(timeout));
         }
 
         let (tasks, tasks_end) = TaskTracker::new(tokio::runtime::Handle::current(), events.clone());
@@ -335,7 +307,7 @@ impl Runtime {
     /// all other calls until its [`shutdown`](Self::shutdown).
     pub fn drain(&self) {
         // If the send fails, the agent has already stopped.
-        let _ = self.events.send(Event::Drain);
+        let _ = self.events.send(Event::Input(Input::Drain));
     }
 
     /// Shuts the agent down gracefully.

@@ -10,7 +10,7 @@ use lictor_core::agent::Agent;
 use lictor_core::config::{Config, Wan};
 use lictor_core::gossip::Transmit;
 use lictor_core::id::PeerId;
-use lictor_core::io::{Input, JobOutcome, Outgoing, Output};
+use lictor_core::io::{Input, JobOutcome, Output};
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::time::{Duration, Instant};
@@ -79,9 +79,8 @@ impl Newcomer {
         }
         let mut sent = Vec::new();
         while !inputs.is_empty() {
-            inputs.drain(..).for_each(|input| self.agent.handle(now, input.into()));
-            while let Some(outgoing) = self.agent.poll() {
-                let Outgoing::Output(output) = outgoing else { continue };
+            inputs.drain(..).for_each(|input| self.agent.handle(now, input));
+            while let Some(output) = self.agent.poll() {
                 match output {
                     Output::Persist(write) => inputs.push(Input::Persisted(write.seq)),
                     Output::Job(job) => inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),

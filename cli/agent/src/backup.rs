@@ -132,7 +132,7 @@ impl Driver {
             let clocks = self.clocks();
             if self.schedule.needs_members(clocks, &self.agent.view())
                 && let Ok(Response::Members(members)) =
-                    self.agent.call(Call::new(agent::Request::Members { wan: false })).await
+                    self.agent.call(Call::new(agent::Request::Members { wan: false })).await.reply
             {
                 self.schedule.handle_members(clocks, &members);
                 let save = self.schedule.poll_save(self.clocks(), &self.agent.view());

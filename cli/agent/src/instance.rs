@@ -242,6 +242,6 @@ impl Instance {
     }
 
     async fn call(&self, request: Request) -> Result<Response, String> {
-        self.running.handle().call(Call::new(request)).await.map_err(|error| error.to_string())
+        self.running.handle().call(Call::new(request)).await.reply.map_err(|error| error.to_string())
     }
 }

@@ -40,7 +40,7 @@ impl Command {
         let needs_terminal = pass_stdin && terminal.is_some() && foreground::owns_stdin();
         let program = if needs_terminal { foreground::delayed(program)? } else { program.to_vec() };
 
-        let child = Child::start(&program, pass_stdin.then(|| stdin.as_fd()), variables, Some(guard)).await?;
+        let child = Child::start(&program, pass_stdin.then(|| stdin.as_fd()), None, variables, Some(guard)).await?;
         if let Some(terminal) = &mut terminal {
             terminal.attach(&child, needs_terminal);
         }

@@ -43,7 +43,7 @@ pub(super) fn rehearse(
     let before: BTreeMap<String, ConsulCheck> = get(client, "agent/checks")?;
     let runs: Vec<_> = checks.iter().filter_map(|(id, run)| Some((id, run.as_ref()?))).collect();
     let verdicts = stream::iter(runs).map(|(id, run)| async move {
-        let result = lictor_runtime::run_once_with(run.question.clone(), run.timeout, tls.clone()).await;
+        let result = lictor_runtime::run_once(run.question.clone(), run.timeout, tls.clone()).await;
         (id, verdict(run, result))
     });
     let verdicts: BTreeMap<_, _> = client::runtime()?.block_on(verdicts.buffer_unordered(CONCURRENT_RUNS).collect());

@@ -200,14 +200,8 @@ impl PartialFile {
         for warning in archive::consul::export_warnings(&contents, datacenter) {
             complain!("Warning: {warning}.");
         }
-        archive::consul::write_for(
-            &contents,
-            term,
-            datacenter,
-            directory.unwrap_or(Path::new(".")),
-            converted.0.file(),
-        )
-        .map_err(|error| failed(error.to_string()))?;
+        archive::consul::write(&contents, term, datacenter, directory.unwrap_or(Path::new(".")), converted.0.file())
+            .map_err(|error| failed(error.to_string()))?;
         Ok(converted)
     }
 }

@@ -12,7 +12,7 @@ use lictor_core::agent::Agent;
 use lictor_core::api::{Call, kv};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Incoming, Input, JobOutcome, Outgoing, Output};
+use lictor_core::io::{Input, JobOutcome, Output};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Configuration, Server};
 use lictor_core::recovery::Recovered;
@@ -20,7 +20,7 @@ use lictor_core::time::{Duration, Instant};
 
 struct Cluster {
     agents: BTreeMap<SocketAddr, Agent>,
-    inputs: VecDeque<(SocketAddr, Incoming)>,
+    inputs: VecDeque<(SocketAddr, Input)>,
     now: Instant,
     replies: usize,
     calls: u64,
@@ -62,28 +62,20 @@ impl Cluster {
             }
             self.inputs = rest;
 
-            while let Some(outgoing) = agent.poll() {
-                let output = match outgoing {
-                    Outgoing::Output(output) => output,
-                    Outgoing::Packet(peer, packet) => {
-                        self.inputs.push_back((peer, Incoming::Packet(packet)));
-                        continue;
-                    }
-                    _ => continue,
-                };
+            while let Some(output) = agent.poll() {
                 let (receiver, input) = match output {
-                    Output::Message { to: peer, envelope } => (peer, Input::Message(envelope)),
+                    Output::Packet { to: peer, packet } => (peer, Input::Packet(packet)),
                     Output::Persist(write) => (to, Input::Persisted(write.seq)),
                     Output::Job(job) => (to, Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
                     Output::Reserve { file, size } => (to, Input::Reserved { file, size, granted: true }),
-                    Output::Reply { reply, .. } => {
-                        reply.expect("a healthy cluster takes writes");
+                    Output::Reply { completion, .. } => {
+                        completion.reply.expect("a healthy cluster takes writes");
                         self.replies += 1;
                         continue;
                     }
                     _ => continue,
                 };
-                self.inputs.push_back((receiver, input.into()));
+                self.inputs.push_back((receiver, input));
             }
         }
     }
@@ -97,7 +89,10 @@ impl Cluster {
             let key = Bytes::from(format!("bench/{}", self.calls % 10_000));
             let value = Bytes::from_static(&[7; 64]);
             let request = kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Set };
-            self.inputs.push_back((leader, Input::Call { id: CallId(self.calls), call: Call::new(request) }.into()));
+            self.inputs.push_back((
+                leader,
+                Input::Call { id: CallId(self.calls), call: Call::new(request), is_audited: false },
+            ));
         }
         self.run();
         assert_eq!(self.replies - before, usize::try_from(writes).expect("few"));

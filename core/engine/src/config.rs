@@ -67,6 +67,8 @@ pub struct Config {
     pub gossip: Gossip,
     /// The settings for the WAN gossip pool, or `None` if this agent does not join that pool.
     pub wan: Option<Wan>,
+    /// The networks of the members that the agent gossips with.
+    pub networks: AllowedNetworks,
     /// The settings for this agent's services and checks.
     pub local: Local,
     /// The settings for remote execution.
@@ -396,6 +398,7 @@ impl Config {
             server: true,
             gossip: Gossip::new(gossip, &datacenter),
             wan: None,
+            networks: AllowedNetworks::default(),
             datacenter,
             datacenter_id: None,
             local: Local::default(),

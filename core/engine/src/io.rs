@@ -9,8 +9,6 @@
 //! - A [`View`] must be published before any later reply or message is sent. This order ensures that a client can read
 //!   its acknowledged write. It also ensures that no read uses a lease that the leader has given up.
 //!
-//! [`Input`] and [`Output`] cannot gain variants, so they travel inside [`Incoming`] and [`Outgoing`], which can.
-//!
 //! Each input is passed with the current time. Read the clock *after* the input has arrived, because the safety of
 //! lease-based reads depends on that order.
 //!
@@ -22,15 +20,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use crate::api::Extensions;
-use crate::api::audit::Attribution;
-use crate::api::{Call, Reply};
+use crate::api::{Call, Completion};
 pub use crate::disk::file::{FileName, FileOp, Job, JobOutcome, Write};
 use crate::gossip::{Encryption, Received, Transmit};
 use crate::id::{CallId, CheckRunId, JobId, RunId, WriteSeq};
 pub use crate::notice::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
 pub use crate::peers::packet::Packet;
-use crate::peers::rpc::{Envelope, SentCall};
+use crate::peers::rpc::SentCall;
 use crate::peers::wire::Malformed;
 pub use crate::services::check_run::{CheckResult, CheckRun};
 use crate::services::exec;
@@ -38,76 +34,6 @@ pub use crate::state::background::{BackgroundTask, ReadOutcome};
 use crate::state::store::Store;
 use crate::state::view::View;
 use crate::time::Duration;
-
-/// The argument of [`Agent::handle`](crate::agent::Agent::handle).
-#[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
-#[non_exhaustive]
-pub enum Incoming {
-    /// An event of any protocol version.
-    Input(Input),
-    /// A packet from a peer.
-    Packet(Box<Packet>),
-    /// A call like [`Input::Call`], whose reply is preceded by an [`Outgoing::Attribution`].
-    AuditedCall(CallId, Box<Call>),
-    /// A call like [`Input::Call`], with extensions. If it is [audited](Extensions::audited), its reply is preceded by an
-    /// [`Outgoing::Attribution`].
-    ExtendedCall(CallId, Box<Call>, Extensions),
-    /// The state of the driver's certificates and audit log. The agent updates and gossips its
-    /// [conditions](crate::agent::Agent::conditions) only on this input, so a driver sends it about once a second.
-    Inspection(Box<crate::status::Inspection>),
-    /// The announcement that the agent is about to restart. From now on, the blocking queries of the agent's own clients
-    /// return their current result at once, and a change stream fails with
-    /// [`Error::ShuttingDown`](crate::api::Error::ShuttingDown). All other calls are served as before.
-    Drain,
-    /// A server's memory limit and configured quota. A driver sends them before the first call, and after a reload.
-    /// Without this input, the server's memory limit counts as unknown.
-    Quota(crate::api::storage::Settings),
-    /// The time after its failure at which the cluster removes this client agent (`advertise_reconnect_timeout`). A driver
-    /// sends it after the start. A server ignores it.
-    ReconnectTimeout(Duration),
-    /// Whether many replies wait for their callers to take them. Meanwhile, but for at most a second, the agent evaluates
-    /// no woken query and no expensive read. Without this input, the replies to all watchers can be in memory at once.
-    Backlog(bool),
-    /// The settings for all checks. A driver sends them before the first poll, and after a reload.
-    CheckSettings(crate::services::check_run::CheckSettings),
-}
-
-impl From<Input> for Incoming {
-    fn from(input: Input) -> Self {
-        Self::Input(input)
-    }
-}
-
-impl From<Packet> for Incoming {
-    fn from(packet: Packet) -> Self {
-        if packet.header.is_some() { Self::Packet(Box::new(packet)) } else { Input::Message(packet.envelope).into() }
-    }
-}
-
-/// The result of [`Agent::poll`](crate::agent::Agent::poll). A driver may ignore variants that later releases add.
-#[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
-#[non_exhaustive]
-pub enum Outgoing {
-    /// An action of any protocol version.
-    Output(Output),
-    /// Sends a packet to the peer at this address, like [`Output::Message`].
-    Packet(SocketAddr, Box<Packet>),
-    /// Sends a packet to a server in the named datacenter, like [`Output::MessageAbroad`].
-    RemotePacket(SocketAddr, String, Box<Packet>),
-    /// Reports the attribution of an audited call. The next output is the call's reply.
-    Attribution(CallId, Attribution),
-    /// Warns the operator that a prefix has lost its history, because the write at this index changed too many keys.
-    HistoryDiscarded(crate::api::kv::Key, crate::id::Index),
-    /// Warns the operator. No action is required.
-    Identity(crate::identity::Event),
-    /// Reports the extensions of a reply, if it has any. This output comes directly before the reply and its attribution.
-    Extensions(CallId, Extensions),
-    /// Allows the driver to omit all syncs of a file task, including those of its renames. The next output is that
-    /// [`Output::Job`]. The task is then done once its changes would survive the death of the process.
-    Unsynced(JobId),
-}
 
 /// An event for an agent to handle.
 #[derive(Clone, Debug)]
@@ -118,6 +44,8 @@ pub enum Input {
         id: CallId,
         /// The call itself.
         call: Call,
+        /// Whether the reply must include the call's [attribution](Completion::attribution).
+        is_audited: bool,
     },
     /// The client has disconnected, so the reply to its call is no longer needed. If the call is a write, it may still
     /// take effect.
@@ -126,7 +54,7 @@ pub enum Input {
         id: CallId,
     },
     /// A message from a peer.
-    Message(Envelope),
+    Packet(Packet),
     /// A gossip datagram. The sender may or may not be a member of the pool.
     Datagram {
         /// The sender's address.
@@ -211,7 +139,7 @@ pub enum Input {
     /// Feeding this input early or twice is harmless.
     Timeout,
     /// The driver's connection to a peer was closed or could not be opened. This connection carries
-    /// [`Output::Message`]. A driver does not have to report disconnects, but reporting them avoids client errors when
+    /// [`Output::Packet`]. A driver does not have to report disconnects, but reporting them avoids client errors when
     /// a server restarts.
     Disconnected {
         /// The peer's address.
@@ -247,6 +175,30 @@ pub enum Input {
     Backups(crate::backup::Report),
     /// The answer to [`Output::Background`], if the task has an outcome.
     ReadDone(ReadOutcome),
+    /// The state of the driver's certificates and audit log. The agent updates and gossips its
+    /// [conditions](crate::agent::Agent::conditions) only on this input, so a driver sends it about once a second.
+    Inspection(Box<crate::status::Inspection>),
+    /// The announcement that the agent is about to restart. From now on, the blocking queries of the agent's own clients
+    /// return their current result at once, and a change stream fails with
+    /// [`Error::ShuttingDown`](crate::api::Error::ShuttingDown). All other calls are served as before.
+    Drain,
+    /// A server's memory limit and configured quota. A driver sends them before the first call, and after a reload.
+    /// Without this input, the server's memory limit counts as unknown.
+    Quota(crate::api::storage::Settings),
+    /// The time after its failure at which the cluster removes this client agent (`advertise_reconnect_timeout`). A driver
+    /// sends it after the start. A server ignores it.
+    ReconnectTimeout(Duration),
+    /// Whether many replies wait for their callers to take them. Meanwhile, but for at most a second, the agent evaluates
+    /// no woken query and no expensive read. Without this input, the replies to all watchers can be in memory at once.
+    Backlog(bool),
+    /// The settings for all checks. A driver sends them before the first poll, and after a reload.
+    CheckSettings(crate::services::check_run::CheckSettings),
+}
+
+impl From<Packet> for Input {
+    fn from(packet: Packet) -> Self {
+        Self::Packet(packet)
+    }
 }
 
 /// An HTTP `GET` request.
@@ -278,15 +230,15 @@ pub enum Output {
     Reply {
         /// The ID of the call.
         id: CallId,
-        /// The reply.
-        reply: Reply,
+        /// The reply, with its attribution and warnings.
+        completion: Completion,
     },
     /// Sends a message to a peer. The message may be lost, duplicated or reordered.
-    Message {
+    Packet {
         /// The peer's address.
         to: SocketAddr,
         /// The message.
-        envelope: Envelope,
+        packet: Packet,
     },
     /// Sends a datagram to a member of the gossip pool. The datagram may be lost.
     Datagram {
@@ -305,14 +257,14 @@ pub enum Output {
     },
     /// Sends WAN gossip, using this server's WAN address as the source.
     Wan(Transmit),
-    /// Sends a message to a server in another datacenter. This is the remote equivalent of [`Output::Message`].
-    MessageAbroad {
+    /// Sends a message to a server in another datacenter. This is the remote equivalent of [`Output::Packet`].
+    RemotePacket {
         /// The server's address.
         to: SocketAddr,
         /// The server's datacenter. The server's certificate must name this datacenter.
         datacenter: String,
         /// The message.
-        envelope: Envelope,
+        packet: Packet,
     },
     /// Sets the gossip keys that the driver uses to authenticate connections between agents. The initial keys come from
     /// [`Agent::gossip`](crate::agent::Agent::gossip).
@@ -369,4 +321,13 @@ pub enum Output {
     /// [`Input::ReadDone`], because other expensive reads wait until then. The agent emits this output only if
     /// [`offload_rows`](crate::config::Limits::offload_rows) is set.
     Background(BackgroundTask),
+    /// Warns the operator that a prefix has lost its history, because one write changed too many keys.
+    HistoryDiscarded {
+        /// The prefix.
+        prefix: crate::api::kv::Key,
+        /// The index of the write.
+        index: crate::id::Index,
+    },
+    /// Warns the operator of a problem with the identity of this agent or another one. No action is required.
+    Identity(crate::identity::Event),
 }

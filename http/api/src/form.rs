@@ -7,7 +7,7 @@ use std::ptr::fn_addr_eq;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use lictor_core::api::acl::Permission;
-use lictor_core::api::{self, Extensions, Reply};
+use lictor_core::api::{self, Reply};
 
 use crate::json_limits::check_json_limits;
 use crate::params::Params;
@@ -208,13 +208,12 @@ pub struct ApiCall {
     /// The target datacenter, or `None` for the agent's datacenter.
     pub(crate) datacenter: Option<String>,
     pub(crate) shape: Shape,
-    pub(crate) extensions: Extensions,
 }
 
 impl ApiCall {
     #[inline]
     pub(crate) fn new(request: impl Into<api::Request>, datacenter: Option<String>, shape: Shape) -> Self {
-        Self { request: request.into(), datacenter, shape, extensions: Extensions::default() }
+        Self { request: request.into(), datacenter, shape }
     }
 }
 

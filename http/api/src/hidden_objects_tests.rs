@@ -8,7 +8,7 @@ use lictor_core::api::{Call, Reply};
 use lictor_core::config::{Acl, Config, DefaultPolicy};
 use lictor_core::file::JobOutcome;
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Input, Outgoing, Output};
+use lictor_core::io::{Input, Output};
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::time::{Duration, Instant};
@@ -66,11 +66,10 @@ impl Server {
         let mut inputs = vec![input];
         let mut answer = None;
         while !inputs.is_empty() {
-            inputs.drain(..).for_each(|input| self.agent.handle(self.now, input.into()));
-            while let Some(outgoing) = self.agent.poll() {
-                let Outgoing::Output(output) = outgoing else { continue };
+            inputs.drain(..).for_each(|input| self.agent.handle(self.now, input));
+            while let Some(output) = self.agent.poll() {
                 match output {
-                    Output::Reply { reply, .. } => answer = Some(reply),
+                    Output::Reply { completion, .. } => answer = Some(completion.reply),
                     Output::Persist(write) => inputs.push(Input::Persisted(write.seq)),
                     Output::Job(job) => inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
                     Output::Reserve { file, size } => inputs.push(Input::Reserved { file, size, granted: true }),
@@ -87,7 +86,7 @@ impl Server {
     }
 
     fn call(&mut self, call: &Call) -> Reply {
-        let reply = self.feed(Input::Call { id: CallId(1), call: call.clone() });
+        let reply = self.feed(Input::Call { id: CallId(1), call: call.clone(), is_audited: false });
         reply.or_else(|| (0..10_000).find_map(|_| self.tick())).unwrap_or_else(|| panic!("no reply to {call:?}"))
     }
 

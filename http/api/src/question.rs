@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
-use lictor_core::api::{Call, Consistency, Extensions, Reply, Request, Response, ServiceUpdate, refined};
+use lictor_core::api::{Call, Consistency, Reply, Request, Response, refined};
 
 use crate::body_writer::Room;
 use crate::cache_headers;
@@ -14,13 +14,12 @@ use crate::options::Options;
 use crate::respond::respond;
 use crate::response::{HttpResponse, Layout, Refusal, Target};
 
-/// An HTTP request that has been translated into an agent call. Send [`call`](Self::call) to the agent, with its
-/// [`extensions`](Self::extensions), and pass the reply to [`respond`](Self::respond).
+/// An HTTP request that has been translated into an agent call. Send [`call`](Self::call) to the agent, and
+/// pass the reply to [`respond`](Self::respond).
 #[derive(Clone, Debug)]
 pub struct Question {
     /// The call to the agent.
     pub call: Call,
-    pub(crate) extensions: Extensions,
     pub(crate) shape: Shape,
     pub(crate) layout: Layout,
     /// The datacenter name to show in each record of the response.
@@ -62,26 +61,11 @@ impl PartialEq for Question {
     fn eq(&self, other: &Self) -> bool {
         (self.shape, self.layout) == (other.shape, other.layout)
             && self.call == other.call
-            && self.extensions == other.extensions
             && self.datacenter == other.datacenter
     }
 }
 
 impl Question {
-    /// Returns the extensions to send beside the call.
-    #[must_use]
-    #[inline]
-    pub const fn extensions(&self) -> &Extensions {
-        &self.extensions
-    }
-
-    /// Returns the estimated memory of the call and its extensions in bytes.
-    #[must_use]
-    #[inline]
-    pub fn memory_size(&self) -> usize {
-        self.call.memory_size() + self.extensions.service_update().map_or(0, ServiceUpdate::memory_size)
-    }
-
     /// Converts the agent's reply into a complete HTTP response.
     #[must_use]
     pub fn respond(&self, mut reply: Reply) -> HttpResponse {
@@ -131,17 +115,6 @@ impl Question {
             });
         }
         headers
-    }
-
-    /// Unwraps a reply like [`unwrap_reply`](Self::unwrap_reply), given its extensions. A prepared query whose failover
-    /// has failed gets its empty result, which clients of Consul expect. Pass the extensions to
-    /// [`add_extensions`](crate::response::add_extensions) too, which adds the warning.
-    #[inline]
-    pub fn unwrap_reply_with(&self, reply: &mut Reply, extensions: &Extensions) -> ReadHeaders {
-        if let Some(empty) = extensions.uncertain_result() {
-            *reply = Ok(empty.clone());
-        }
-        self.unwrap_reply(reply)
     }
 
     /// Converts a reply into an HTTP response. The reply must already have passed through

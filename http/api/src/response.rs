@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use http::{Method, StatusCode};
 use lictor_core::api::history::Problem;
-use lictor_core::api::{Error, ReadMeta};
+use lictor_core::api::{Completion, Error, ReadMeta, Reply};
 use lictor_core::error::{Busy, CommitFailure};
 use lictor_core::hcl::TooDeep;
 use lictor_core::id::PeerId;
@@ -29,8 +29,8 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 /// a service or the agent's readiness. It does not mean that the request has failed.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
-/// A response header with a warning for the user about a write that has succeeded.
-const WARNING: HeaderName = HeaderName::from_static("x-lictor-warning");
+/// A response header with a warning for the user about a request that has succeeded.
+pub const WARNING: HeaderName = HeaderName::from_static("x-lictor-warning");
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -217,22 +217,18 @@ pub(crate) fn confirm(mut response: HttpResponse, parameter: &'static str) -> Ht
     response
 }
 
-/// Adds the headers that report the extensions of a reply.
+/// Returns the reply that an HTTP client gets for a finished call, and the text of its [`WARNING`] header, if any.
+///
+/// A prepared query whose failover has failed gets its empty result, which clients of Consul expect.
+#[must_use]
 #[inline]
-pub fn add_extensions(headers: &mut http::HeaderMap, extensions: &lictor_core::api::Extensions) {
+pub fn reply_and_warning(completion: Completion) -> (Reply, Option<&'static str>) {
     const HISTORY_DISCARDED: &str = "too many keys were deleted at once, so the whole history of their prefix was \
                                      discarded: only a snapshot can undo the deletion";
-    const FILTER_IGNORED: &str = "the list may be unfiltered, because a server needs Lictor 0.5.0 or later, and \
-                                  protocol 10 or later, to filter the list of services";
     const FAILOVER_FAILED: &str = "no instances were found, but a failover datacenter did not answer and may have some";
-    if extensions.has_discarded_history() {
-        headers.append(WARNING, HeaderValue::from_static(HISTORY_DISCARDED));
-    }
-    if extensions.has_ignored_filter() {
-        headers.append(WARNING, HeaderValue::from_static(FILTER_IGNORED));
-    }
-    if extensions.uncertain_result().is_some() {
-        headers.append(WARNING, HeaderValue::from_static(FAILOVER_FAILED));
+    match completion.uncertain_result {
+        Some(empty) => (Ok(*empty), Some(FAILOVER_FAILED)),
+        None => (completion.reply, completion.has_discarded_history.then_some(HISTORY_DISCARDED)),
     }
 }
 

@@ -372,7 +372,7 @@ impl Api {
     #[inline]
     pub fn question(&self, routed: &Routed<'_>, call: ApiCall) -> Result<Question, Refusal> {
         let Routed { head, route, name, params, user } = routed;
-        let ApiCall { mut request, datacenter, shape, extensions } = call;
+        let ApiCall { mut request, datacenter, shape } = call;
         if let Some(address) = head.peer.ip {
             request.name_client(address);
         }
@@ -388,7 +388,7 @@ impl Api {
             policy.admit(&mut request, *user).map_err(forbidden)?;
         }
         if !self.options.restrictions.is_empty() {
-            self.options.restrictions.check_objects(&request, &extensions)?;
+            self.options.restrictions.check_objects(&request)?;
         }
         let mut token = params.token(head.token.as_deref()).map(Cow::into_owned);
         if matches!(request, api::Request::Agent(_)) {
@@ -405,7 +405,6 @@ impl Api {
         }
         Ok(Question {
             call: Call { datacenter, token, request },
-            extensions,
             shape,
             layout: params.layout(),
             datacenter: shown,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lictor_core::api::kv::{self, Entry};
-use lictor_core::api::{Call, Read, ReadMeta, Reply, Request, Response};
+use lictor_core::api::{Call, Completion, Read, ReadMeta, Request, Response, Submission};
 use lictor_core::id::Index;
 use lictor_http::{Hooks, Options, Server, listen};
 
@@ -26,9 +26,9 @@ async fn main() -> std::io::Result<()> {
         lock_index: 0,
         session: None,
     });
-    let call = move |call: Call| {
+    let call = move |submission: Submission| {
         let entry = entry.clone();
-        async move { Ok(answer(&call, entry)) as Reply }
+        async move { Completion::from(Ok(answer(&submission.call, entry))) }
     };
     let server = Server::start(vec![listen(address.into())?], &Options::default(), Hooks::default(), call);
     tokio::signal::ctrl_c().await?;

@@ -4,12 +4,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use lictor_api::Head;
 use lictor_api::audit::{self, Accessors, Entry, REFUSED};
-use lictor_core::api::audit::Attribution;
-use lictor_core::api::{Call, Error, Extensions, Reply, Request};
+use lictor_core::api::{Completion, Error, Request, Submission};
 use lictor_core::time::Instant;
 use lictor_core::view::View;
 use tokio::time::timeout;
@@ -18,9 +15,6 @@ use warp::http::StatusCode;
 use crate::backend::{Backend, PendingReply};
 use crate::client::Client;
 use crate::response::{HttpResponse, Reason, Refusal};
-
-/// A function that calls the agent, and returns the reply together with the call's attribution.
-pub type AuditedBackend = Box<dyn Fn(Call) -> BoxFuture<'static, (Reply, Attribution)> + Send + Sync>;
 
 /// The host process's audit log. None of these methods may block.
 pub trait AuditSink: Send + Sync {
@@ -38,13 +32,6 @@ pub trait AuditSink: Send + Sync {
 
     /// Queues a line to be written to the audit log.
     fn append(&self, line: String);
-
-    /// Returns the function that makes the calls of recorded requests, in place of the server's usual function. A server
-    /// from [`start_with`](crate::Server::start_with) does not need it. Other servers without it find the accessor for a
-    /// record with a separate lookup.
-    fn backend(&self) -> Option<AuditedBackend> {
-        None
-    }
 }
 
 tokio::task_local! {
@@ -56,8 +43,6 @@ tokio::task_local! {
 pub(crate) struct Auditor {
     sink: Arc<dyn AuditSink>,
     call: Backend,
-    /// The function that returns attributions, if the server has one.
-    audited: Backend,
     accessors: Mutex<Accessors>,
 }
 
@@ -76,14 +61,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Auditor {
     pub(crate) fn new(sink: Arc<dyn AuditSink>, call: &Backend) -> Arc<Self> {
-        let audited = match sink.backend() {
-            Some(audited) => Backend::new(move |next, _| {
-                let extend = |(reply, attribution)| (reply, Extensions::default().with_attribution(attribution));
-                Box::pin(audited(next).map(extend))
-            }),
-            None => call.clone(),
-        };
-        Arc::new(Self { audited, sink, call: call.clone(), accessors: Mutex::default() })
+        Arc::new(Self { sink, call: call.clone(), accessors: Mutex::default() })
     }
 
     fn begin(self: &Arc<Self>, source: String, entry: Entry) -> Pending {
@@ -108,26 +86,26 @@ impl Auditor {
     }
 
     /// Makes a call for the request that the current task is handling, if any.
-    fn call_for_request(&self, call: Call, extensions: Extensions) -> PendingReply {
+    fn call_for_request(&self, submission: Submission) -> PendingReply {
         match CURRENT.try_with(Arc::clone) {
-            Ok(pending) => pending.call(call, extensions),
-            Err(_) => self.call.call_with(call, extensions),
+            Ok(pending) => pending.call(submission),
+            Err(_) => self.call.submit(submission),
         }
     }
 
     /// Returns the backend for the requests that the HTTP server handles itself, with several calls.
     pub(crate) fn task_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
-        Backend::new(move |next, extensions| {
+        Backend::new(move |submission| {
             // A change stream may report the failure of its first call as an event, with status 200.
-            let is_stream = matches!(next.request.unwrapped(), Request::Changes(_));
-            let answer = auditor.call_for_request(next, extensions);
+            let is_stream = matches!(submission.call.request.unwrapped(), Request::Changes(_));
+            let answer = auditor.call_for_request(submission);
             Box::pin(async move {
-                let (reply, extensions) = answer.await;
-                if is_stream && reply.is_err() {
-                    note(|entry| entry.note_reply(&reply));
+                let completion = answer.await;
+                if is_stream && completion.reply.is_err() {
+                    note(|entry| entry.note_reply(&completion.reply));
                 }
-                (reply, extensions)
+                completion
             })
         })
     }
@@ -135,12 +113,12 @@ impl Auditor {
     /// Returns the backend for API requests. This backend adds each reply to the request's audit record.
     pub(crate) fn api_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
-        Backend::new(move |next, extensions| {
-            let answer = auditor.call_for_request(next, extensions);
+        Backend::new(move |submission| {
+            let answer = auditor.call_for_request(submission);
             Box::pin(async move {
-                let (reply, extensions) = answer.await;
-                note(|entry| entry.note_reply(&reply));
-                (reply, extensions)
+                let completion = answer.await;
+                note(|entry| entry.note_reply(&completion.reply));
+                completion
             })
         })
     }
@@ -148,28 +126,29 @@ impl Auditor {
     /// Returns the backend for the web UI. This backend creates a separate audit record for each write.
     pub(crate) fn ui_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
-        Backend::new(move |call, extensions| match audit::is_write(&call.request) {
-            true => Box::pin(Arc::clone(&auditor).write_for_ui(call, extensions)),
-            false => auditor.call_for_request(call, extensions),
+        Backend::new(move |submission| match audit::is_write(&submission.call.request) {
+            true => Box::pin(Arc::clone(&auditor).write_for_ui(submission)),
+            false => auditor.call_for_request(submission),
         })
     }
 
-    async fn write_for_ui(self: Arc<Self>, call: Call, extensions: Extensions) -> (Reply, Extensions) {
+    async fn write_for_ui(self: Arc<Self>, submission: Submission) -> Completion {
         let source = CURRENT.try_with(|form| {
             *lock(&form.entry) = None;
             form.source.clone()
         });
         let source = source.unwrap_or_default();
-        let entry = Entry::of_ui_call(SystemTime::now(), source.clone(), &self.sink.view().config().acl, &call);
+        let entry =
+            Entry::of_ui_call(SystemTime::now(), source.clone(), &self.sink.view().config().acl, &submission.call);
         let pending = Arc::new(self.begin(source, entry));
-        let (reply, extensions) = if pending.admit().await {
-            pending.call(call, extensions).await
+        let completion = if pending.admit().await {
+            pending.call(submission).await
         } else {
-            (Err(Error::Invalid(REFUSED.to_owned())), Extensions::default())
+            Err(Error::Invalid(REFUSED.to_owned())).into()
         };
-        pending.update(|entry| entry.note_reply(&reply));
+        pending.update(|entry| entry.note_reply(&completion.reply));
         pending.find_accessors().await;
-        (reply, extensions)
+        completion
     }
 }
 
@@ -183,23 +162,24 @@ impl Pending {
     }
 
     /// Makes a call, and adds its attribution to the record.
-    fn call(self: &Arc<Self>, call: Call, extensions: Extensions) -> PendingReply {
-        let is_needed = self.is_recorded() && self.update(|entry| entry.needs_attribution(&call)) == Some(true);
+    fn call(self: &Arc<Self>, submission: Submission) -> PendingReply {
+        let is_needed =
+            self.is_recorded() && self.update(|entry| entry.needs_attribution(&submission.call)) == Some(true);
         if !is_needed {
-            return self.auditor.call.call_with(call, extensions);
+            return self.auditor.call.submit(submission);
         }
 
-        let answer = self.auditor.audited.call_with(call, extensions.audited());
+        let answer = self.auditor.call.submit(Submission { is_audited: true, ..submission });
         // A call that outlives the response, such as the watch on a stream's token, must not delay the record.
         let pending = Arc::downgrade(self);
         Box::pin(async move {
-            let (reply, extensions) = answer.await;
-            if let Some(attribution) = extensions.attribution()
+            let completion = answer.await;
+            if let Some(attribution) = completion.attribution
                 && let Some(pending) = pending.upgrade()
             {
                 pending.update(|entry| entry.note_attribution(attribution));
             }
-            (reply, extensions)
+            completion
         })
     }
 

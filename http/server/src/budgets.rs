@@ -241,11 +241,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn valid_token_keeps_its_own_budget_through_an_outage() {
         static IS_DOWN: AtomicBool = AtomicBool::new(false);
-        let budgets = Budgets::new(Some(Backend::without_extensions(|call: Call| {
-            let Request::Acl(acl::Request::Resolve { id, .. }) = call.request else { unreachable!() };
+        let budgets = Budgets::new(Some(Backend::new(|submission| {
+            let Request::Acl(acl::Request::Resolve { id, .. }) = submission.call.request else { unreachable!() };
             let value = if id == "guess" { Vec::new() } else { vec![Arc::default()] };
             let found = Response::Tokens(Read { meta: ReadMeta::default(), value });
-            ready(if IS_DOWN.load(Ordering::Relaxed) { Err(Error::NoServers) } else { Ok(found) })
+            crate::backend::immediate(if IS_DOWN.load(Ordering::Relaxed) { Err(Error::NoServers) } else { Ok(found) })
         })));
         let flood = budgets.share("", None);
         flood.grow(usize::MAX).await.unwrap();

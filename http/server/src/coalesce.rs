@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, stream};
 use lictor_api::body_writer::{LongBody, Room};
+use lictor_api::response::{WARNING, reply_and_warning};
 use lictor_api::{Question, ReadHeaders};
 use lictor_core::api::kv::Entries;
 use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
@@ -249,22 +250,23 @@ impl Coalescer {
             is_write = lictor_api::audit::is_write(&call.request);
             call
         };
-        let (mut reply, extensions) = self.call.call_with(call, question.extensions().clone()).await;
-        let headers = question.unwrap_reply_with(&mut reply, &extensions);
+        let (mut reply, warning) = reply_and_warning(self.call.submit(call.into()).await);
+        let headers = question.unwrap_reply(&mut reply);
         let mut response = match self.respond_inline(&mut question, &reply) {
             Some(response) => response,
             None => {
                 stop_blocking(&mut question.call);
-                // A shared response would lack the warning.
-                let is_shared = is_repeatable(&question.call) && !extensions.has_ignored_filter();
-                let list = if is_shared { self.list_of(question) } else { CacheEntry::new(question) };
+                let list =
+                    if is_repeatable(&question.call) { self.list_of(question) } else { CacheEntry::new(question) };
                 let has_run = is_write && reply.is_ok();
                 let response = Box::pin(self.answer_long(list, arrived, Some(reply), client, share)).await;
                 if has_run && response.status() == StatusCode::SERVICE_UNAVAILABLE { lost_response() } else { response }
             }
         };
         headers.add_to(response.headers_mut());
-        lictor_api::response::add_extensions(response.headers_mut(), &extensions);
+        if let Some(warning) = warning {
+            response.headers_mut().append(WARNING, HeaderValue::from_static(warning));
+        }
         response
     }
 
@@ -531,14 +533,14 @@ mod tests {
     fn agent_with(response: Response) -> Agent {
         let (asked, may_answer) = (Arc::<AtomicUsize>::default(), Arc::new(Semaphore::new(1)));
         let (count, gate) = (Arc::clone(&asked), Arc::clone(&may_answer));
-        let call = Backend::without_extensions(move |_| {
+        let call = Backend::new(move |_| {
             count.fetch_add(1, Ordering::SeqCst);
             let response = response.clone();
             let gate = Arc::clone(&gate);
-            async move {
+            Box::pin(async move {
                 let _permit = gate.acquire().await;
-                Ok(response)
-            }
+                Ok(response).into()
+            })
         });
         let budgets = Budgets::new(None);
         let memory = budgets.share("", None).memory().now_or_never().unwrap().clone();

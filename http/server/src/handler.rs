@@ -281,7 +281,7 @@ impl Handler {
                 Err(failure) => return Err(failure),
             };
         };
-        let call_bytes = question.memory_size();
+        let call_bytes = question.call.memory_size();
         let _turn = if call_bytes > SMALL_REQUEST_BYTES {
             Some(Box::pin(admit_large(question.call.request.unwrapped(), call_bytes, memory)).await?)
         } else {

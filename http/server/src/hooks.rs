@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
+use futures_util::{Stream, StreamExt as _};
 use lictor_api::UiPath;
 use lictor_core::api::Error;
 use lictor_core::id::{Index, PeerId};
@@ -62,20 +62,10 @@ pub struct Hooks {
 
 impl Hooks {
     /// Sets the function that reloads the configuration files for `/v1/agent/reload`. If the function fails, its error
-    /// is sent to the client as text. A reload runs to completion even if the client disconnects.
+    /// is sent to the client as text. Otherwise it returns the changed settings that need a restart, which the client
+    /// receives as `{"RestartRequired": [...]}`. A reload runs to completion even if the client disconnects.
     #[must_use]
-    pub fn on_reload<F, Fut>(self, reload: F) -> Self
-    where
-        F: Fn() -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), String>> + Send + 'static,
-    {
-        self.on_reload_with_report(move || reload().map_ok(|()| Vec::new()))
-    }
-
-    /// Sets the reload function, like [`on_reload`](Self::on_reload). Here the reload function also returns the changed
-    /// settings that need a restart. The client receives these settings as `{"RestartRequired": [...]}`.
-    #[must_use]
-    pub fn on_reload_with_report<F, Fut>(mut self, reload: F) -> Self
+    pub fn on_reload<F, Fut>(mut self, reload: F) -> Self
     where
         F: Fn() -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Vec<String>, String>> + Send + 'static,

@@ -1,8 +1,8 @@
 //! Lictor's HTTP server: connections, limits, streaming and the web UI. [`lictor_api`] translates its requests and responses.
 //!
 //! The server is independent of peer connections, disks and raft. The host process provides the listeners and one async
-//! function that maps a [`Call`](lictor_core::api::Call) to its [`Reply`](lictor_core::api::Reply). If a client
-//! disconnects before the response is ready, the server cancels the call by dropping the function's future.
+//! function that maps a [`Submission`](lictor_core::api::Submission) to its [`Completion`](lictor_core::api::Completion).
+//! If a client disconnects before the response is ready, the server cancels the call by dropping the function's future.
 //!
 //! Each module depends only on the modules below it in this table.
 //!
@@ -54,7 +54,7 @@ mod unknown_tokens;
 mod warnings;
 mod watchers;
 
-pub use audit::{AuditSink, AuditedBackend};
+pub use audit::AuditSink;
 pub use connection_limit::Connections;
 pub use hooks::Hooks;
 pub use lictor_api::timestamp;

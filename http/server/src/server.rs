@@ -13,7 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use lictor_core::admission::{self, Full, Slot};
-use lictor_core::api::{Call, Extensions, Reply};
+use lictor_core::api::{Completion, Submission};
 use lictor_core::log_text::RATE_LIMITED;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -82,22 +82,11 @@ impl Server {
     /// `hooks` handles the requests that are meant for the host process.
     pub fn start<F, Fut>(listeners: Vec<impl Into<Listener>>, options: &Options, hooks: Hooks, call: F) -> Self
     where
-        F: Fn(Call) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Reply> + Send + 'static,
+        F: Fn(Submission) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Completion> + Send + 'static,
     {
         let listeners = listeners.into_iter().map(Into::into).collect();
-        Self::serve(listeners, options, hooks, Backend::without_extensions(call))
-    }
-
-    /// Starts serving like [`start`](Self::start), with a function that also carries the extensions of calls and
-    /// replies. Responses can then include the agent's warnings.
-    pub fn start_with<F, Fut>(listeners: Vec<impl Into<Listener>>, options: &Options, hooks: Hooks, call: F) -> Self
-    where
-        F: Fn(Call, Extensions) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = (Reply, Extensions)> + Send + 'static,
-    {
-        let listeners = listeners.into_iter().map(Into::into).collect();
-        Self::serve(listeners, options, hooks, Backend::new(move |next, extensions| Box::pin(call(next, extensions))))
+        Self::serve(listeners, options, hooks, Backend::new(move |submission| Box::pin(call(submission))))
     }
 
     fn serve(listeners: Vec<Listener>, options: &Options, hooks: Hooks, call: Backend) -> Self {

@@ -288,7 +288,8 @@ async fn response_that_began_before_draining_is_followed_by_the_idle_time() {
     for (read_after_ms, asks_again) in [(90, true), (500, true), (500, false)] {
         let (listener, connector) = lictor_http::within_process();
         let options = lictor_http::Options::default();
-        let mut server = lictor_http::Server::start(vec![listener], &options, Hooks::default(), large_entry);
+        let call = |submission: lictor_core::api::Submission| async { large_entry(submission.call).await.into() };
+        let mut server = lictor_http::Server::start(vec![listener], &options, Hooks::default(), call);
         let mut stream = BufReader::new(connector.connect().await.unwrap());
         stream.write_all(REQUEST).await.unwrap();
         stream.read_until(0, &mut Vec::new()).await.unwrap();

@@ -101,7 +101,7 @@ impl Client {
     /// Returns the addresses of the servers that gossip has discovered. The caller should try them in the returned
     /// order.
     async fn servers(&self, rng: &mut Rng) -> Vec<SocketAddr> {
-        match self.agent.call(Call::new(agent::Request::Members { wan: false })).await {
+        match self.agent.call(Call::new(agent::Request::Members { wan: false })).await.reply {
             Ok(Response::Members(members)) => servers(&members, &self.agent.view().config().datacenter, rng),
             _ => Vec::new(),
         }

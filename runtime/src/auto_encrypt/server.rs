@@ -70,7 +70,7 @@ impl Issuer {
         let (datacenter, domain) = self.tls.name_parts();
         let names = request.names(datacenter, domain)?;
         let node = truncate(&request.node, 256);
-        self.agent.call(request.authorization()).await.map_err(|error| {
+        self.agent.call(request.authorization()).await.reply.map_err(|error| {
             if error.is_permission_denied() || error == Error::UnknownToken {
                 format!("{error}: set acl.tokens.agent to a token that has write permission for the node {node:?}")
             } else {

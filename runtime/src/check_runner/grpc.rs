@@ -278,7 +278,9 @@ mod tests {
                 }
             });
             let check = lictor_core::check_run::CheckKind::H2Ping { address, tls: false, tls_skip_verify: false };
-            let result = crate::check_runner::run_once(check, std::time::Duration::from_secs(60)).await;
+            let result =
+                crate::check_runner::run_once(check, std::time::Duration::from_secs(60), crate::CheckTls::default())
+                    .await;
             assert_eq!(result == CheckResult::Connected, speaks, "{result:?}");
         }
     }

@@ -147,12 +147,7 @@ impl Tools {
 }
 
 /// Runs a single check without an agent and returns the result. Must be called within a tokio runtime.
-pub async fn run_once(question: CheckKind, timeout: Duration) -> CheckResult {
-    run_once_with(question, timeout, CheckTls::default()).await
-}
-
-/// Runs a check like [`run_once`], with the given certificates.
-pub async fn run_once_with(question: CheckKind, timeout: Duration, tls: CheckTls) -> CheckResult {
+pub async fn run_once(question: CheckKind, timeout: Duration, tls: CheckTls) -> CheckResult {
     boxed_check(CheckRun { id: CheckRunId(0), question, timeout }, tls).await
 }
 

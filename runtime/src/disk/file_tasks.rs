@@ -13,19 +13,12 @@ use super::background_files::BackgroundFiles;
 use crate::event::Event;
 use crate::panic_abort;
 
-/// A task in the thread's queue.
-pub(crate) struct FileTask {
-    pub(super) job: Job,
-    /// Whether the changes must survive a power loss.
-    pub(super) is_synced: bool,
-}
-
 /// Starts the thread, which exits once the returned sender is dropped and the queue is empty.
 pub(super) fn start(
     files: BackgroundFiles,
     events: Sender<Event>,
     abort: Arc<AtomicBool>,
-) -> io::Result<(Sender<FileTask>, JoinHandle<()>)> {
+) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
     let (link, file_tasks) = channel();
     let thread = Builder::new().name("lictor-jobs".to_owned()).spawn(move || {
         let _guard = panic_abort::AbortOnPanic("the background file thread");
@@ -34,8 +27,8 @@ pub(super) fn start(
     Ok((link, thread))
 }
 
-fn run(mut files: BackgroundFiles, file_tasks: &Receiver<FileTask>, events: &Sender<Event>, abort: &AtomicBool) {
-    while let Ok(FileTask { job: Job { id, ops }, is_synced }) = file_tasks.recv() {
+fn run(mut files: BackgroundFiles, file_tasks: &Receiver<Job>, events: &Sender<Event>, abort: &AtomicBool) {
+    while let Ok(Job { id, ops, is_synced }) = file_tasks.recv() {
         if abort.load(Ordering::Acquire) {
             return;
         }

@@ -303,7 +303,7 @@ fn full_disk_fails_only_the_affected_file_task() {
         ],
     ];
     for (n, ops) in jobs.into_iter().enumerate() {
-        link.submit_file_task(Job { id: JobId(n as u64), ops });
+        link.submit_file_task(Job { id: JobId(n as u64), ops, is_synced: true });
     }
     let answers: Vec<_> = (0..4).map(|_| job_done(&inbox)).collect();
     let outcomes = [JobOutcome::Done, JobOutcome::NoRoom, JobOutcome::Done, JobOutcome::Done];
@@ -323,7 +323,11 @@ fn removed_segment_is_closed() {
         seq: WriteSeq(1),
         ops: vec![write("raft/old", 0, "x"), write("raft/new", 0, "x")],
     }));
-    link.submit_file_task(Job { id: JobId(1), ops: vec![FileOp::Remove { file: "raft/old".to_owned() }] });
+    link.submit_file_task(Job {
+        id: JobId(1),
+        ops: vec![FileOp::Remove { file: "raft/old".to_owned() }],
+        is_synced: true,
+    });
     link.submit(Task::Write(Write { seq: WriteSeq(2), ops: vec![write("raft/new", 1, "x")] }));
     // The log writes and the file task may be acknowledged in any order.
     let mut waiting = 2;

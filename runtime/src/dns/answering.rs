@@ -207,7 +207,7 @@ impl Resolver {
     }
 
     fn encode(&self, answer: &Answer, asked: &Asked) -> Vec<u8> {
-        asked.request.answered_with(answer, &self.options.load(), **self.soa.load(), asked.transport)
+        asked.request.answered(answer, &self.options.load(), **self.soa.load(), asked.transport)
     }
 
     /// Returns a non-cryptographic random number generator, used mainly to shuffle answer records.

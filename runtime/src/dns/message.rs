@@ -181,13 +181,8 @@ impl Request {
         }
     }
 
-    /// Encodes `answer` as a response, truncated to the client's limits.
-    pub fn answered(&self, answer: &Answer, options: &Options, transport: Transport) -> Vec<u8> {
-        self.answered_with(answer, options, Soa::default(), transport)
-    }
-
-    /// Encodes `answer` like [`answered`](Self::answered), with the given timers in any SOA record.
-    pub(super) fn answered_with(&self, answer: &Answer, options: &Options, soa: Soa, transport: Transport) -> Vec<u8> {
+    /// Encodes `answer` as a response, truncated to the client's limits. `soa` has the timers for any SOA record.
+    pub fn answered(&self, answer: &Answer, options: &Options, soa: Soa, transport: Transport) -> Vec<u8> {
         let code = match answer.code {
             Code::Found => ResponseCode::NoError,
             Code::NoSuchName => ResponseCode::NXDomain,

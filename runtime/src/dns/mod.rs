@@ -278,7 +278,7 @@ pub fn is_own_name(
     let agent = agent.clone();
     async move {
         match (name, call) {
-            (Some(name), Some(call)) => name.is_confirmed_by(agent.call(call).await),
+            (Some(name), Some(call)) => name.is_confirmed_by(agent.call(call).await.reply),
             (name, _) => Ok(name.is_some()),
         }
     }

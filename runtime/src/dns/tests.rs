@@ -82,7 +82,7 @@ fn long_txt_record_is_encoded_in_full() {
     let text = "x".repeat(300);
     let record = Record { name: "n1.node.consul".into(), ttl: 0, data: Data::Txt(text.clone()) };
     let answer = Answer { answers: vec![record], ..Answer::default() };
-    let bytes = request.answered(&answer, &Options::default(), Transport::Udp);
+    let bytes = request.answered(&answer, &Options::default(), Soa::default(), Transport::Udp);
     let answer = Message::from_vec(&bytes).unwrap();
     assert_eq!(answer.answers[0].data.to_string(), text);
 }
@@ -91,7 +91,7 @@ fn long_txt_record_is_encoded_in_full() {
 fn plainly_answered(name: &str, kind: RecordType, answers: Vec<Record>, additionals: Vec<Record>) -> Message {
     let request = Request::parse(&question(name, kind).to_vec().unwrap()).unwrap();
     let answer = Answer { answers, additionals, ..Answer::default() };
-    parsed(&request.answered(&answer, &Options::default(), Transport::Udp))
+    parsed(&request.answered(&answer, &Options::default(), Soa::default(), Transport::Udp))
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn unsupported_edns_version_returns_badvers() {
     edns.set_version(0);
     asked.set_edns(edns);
     let request = Request::parse(&asked.to_vec().unwrap()).unwrap();
-    let answer = parsed(&request.answered(&Answer::default(), &Options::default(), Transport::Udp));
+    let answer = parsed(&request.answered(&Answer::default(), &Options::default(), Soa::default(), Transport::Udp));
     assert!(answer.edns.unwrap().flags().dnssec_ok);
 }
 
@@ -202,7 +202,7 @@ fn answered(count: u8, edns: Option<u16>, transport: Transport) -> (usize, usize
         ..Answer::default()
     };
     let options = Options { marks_truncated: true, ..Options::default() };
-    let bytes = request.answered(&answer, &options, transport);
+    let bytes = request.answered(&answer, &options, Soa::default(), transport);
     let answer = Message::from_vec(&bytes).unwrap();
     assert_eq!((answer.metadata.id, answer.metadata.response_code), (7, ResponseCode::NoError));
     (answer.answers.len(), answer.additionals.len(), bytes.len(), answer.metadata.truncation)
@@ -295,7 +295,7 @@ fn random_answers_include_every_record_that_fits() {
         let options =
             Options { udp_answers: 20, marks_truncated: true, writes_out_names: rng.one_in(4), ..Options::default() };
         let answer = Answer { answers: answers.clone(), additionals: additionals.clone(), ..Answer::default() };
-        let bytes = request.answered(&answer, &options, transport);
+        let bytes = request.answered(&answer, &options, Soa::default(), transport);
         let message = parsed(&bytes);
 
         let most_bytes = match (transport, asked.edns.is_some()) {
@@ -369,7 +369,7 @@ fn cost(count: u32, transport: Transport) -> Duration {
         let reply = Ok(Response::HealthOf(Read { meta: ReadMeta::default(), value }));
         let query = query.up_to(request.most_records(&options, transport));
         let Lookup::Answer(answer) = query.answer(&options.names, reply, &mut Rng::seeded(seed)) else { panic!() };
-        assert!(parsed(&request.answered(&answer, &options, transport)).answers.len() > 5);
+        assert!(parsed(&request.answered(&answer, &options, Soa::default(), transport)).answers.len() > 5);
         now() - start
     };
     (0..5).map(once).min().unwrap()

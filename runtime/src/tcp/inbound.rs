@@ -342,13 +342,12 @@ impl Connection {
                             claim = Some(port.return_paths.claim(envelope.address, claimant));
                         }
                     }
-                    packet.into()
+                    Input::Packet(packet)
                 }
                 // Gossip has its own encryption, so the TLS requirements do not apply to it.
-                Content::Gossip(bytes) => self.receiver.pool.input(Received::Stream { from: self.from, bytes }).into(),
-                _ => return End::Read(Malformed::Body.into()),
+                Content::Gossip(bytes) => self.receiver.pool.input(Received::Stream { from: self.from, bytes }),
             };
-            if self.is_on_trial() || self.receiver.events.send(Event::received(input, share)).is_err() {
+            if self.is_on_trial() || self.receiver.events.send(Event::Message(input, share)).is_err() {
                 return End::Unwanted;
             }
         }
@@ -397,12 +396,14 @@ mod tests {
             knows: Protocol::default(),
             reads: Protocol::default(),
         };
-        wire::encode_frame(&envelope).to_vec()
+        wire::encode_packet(&envelope.into()).to_vec()
     }
 
     fn messages(inbox: &Receiver<Event>) -> Vec<u64> {
         let number = |event| match event {
-            Event::Message(Input::Message(Envelope { body: Body::CancelForward { id, .. }, .. }), _) => id.0,
+            Event::Message(Input::Packet(packet), _) if let Body::CancelForward { id, .. } = packet.envelope().body => {
+                id.0
+            }
             other => panic!("unexpected: {other:?}"),
         };
         inbox.try_iter().map(number).collect()

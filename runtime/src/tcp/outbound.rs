@@ -552,7 +552,7 @@ async fn receive_replies(
             Ok((Content::Packet(packet), share)) if is_reply(&packet.envelope().body) => {
                 match link.protection.refusal(peer, packet.envelope()) {
                     Some(why) => return Failure::Refused(format!("this agent refused the peer's reply: {why}")),
-                    None => report(Event::received(packet.into(), share)),
+                    None => report(Event::Message(Input::Packet(packet), share)),
                 }
             }
             Ok(_) => break Malformed::Misdirected.into(),
@@ -611,7 +611,7 @@ mod tests {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut bytes = Vec::new();
             stream.read_to_end(&mut bytes).await.unwrap();
-            assert_eq!(bytes, wire::encode_frame(&hello()));
+            assert_eq!(bytes, wire::encode_packet(&hello().into()));
             tokio::time::sleep(IDLE + CONNECT_TIMEOUT + MAX_BACKOFF).await;
             assert!(peers.lanes.values().all(|lane| lane.queue.is_closed()), "a lane is still open");
         }

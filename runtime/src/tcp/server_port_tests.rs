@@ -77,7 +77,7 @@ async fn wait_for<T>(events: &Receiver<Event>, select: impl Fn(Event) -> Option<
 
 async fn message(events: &Receiver<Event>) -> Body {
     wait_for(events, |event| match event {
-        Event::Message(Input::Message(envelope), _) => Some(envelope.body),
+        Event::Message(Input::Packet(packet), _) => Some(packet.into_envelope().body),
         _ => None,
     })
     .await

@@ -61,7 +61,7 @@ async fn received(from: &PeerTls, to: &PeerTls) -> Vec<Body> {
         peers.flush();
         sleep(Duration::from_millis(5)).await;
         bodies.extend(inbox.try_iter().filter_map(|event| match event {
-            Event::Message(Input::Message(envelope), _) => Some(envelope.body),
+            Event::Message(Input::Packet(packet), _) => Some(packet.into_envelope().body),
             _ => None,
         }));
     }
@@ -100,7 +100,7 @@ async fn reaches(peers: &mut Peers, address: SocketAddr, inbox: &Receiver<Event>
         peers.send(address, envelope(Body::LeaderQuery));
         peers.flush();
         sleep(Duration::from_millis(10)).await;
-        if inbox.try_iter().any(|event| matches!(event, Event::Message(Input::Message(_), _))) {
+        if inbox.try_iter().any(|event| matches!(event, Event::Message(Input::Packet(_), _))) {
             return true;
         }
     }
@@ -142,10 +142,9 @@ async fn connections_switch_to_the_new_primary_key() {
     peers.send(address, envelope(Body::Announce));
     peers.flush();
     let start = Instant::now();
-    while !inbox
-        .try_iter()
-        .any(|event| matches!(event, Event::Message(Input::Message(e), _) if e.body == Body::Announce))
-    {
+    while !inbox.try_iter().any(
+        |event| matches!(event, Event::Message(Input::Packet(packet), _) if packet.envelope().body == Body::Announce),
+    ) {
         assert!(start.elapsed() < TIMEOUT, "the message is lost");
         sleep(Duration::from_millis(5)).await;
     }
@@ -176,7 +175,7 @@ async fn large_replies_arrive_in_order() {
         assert!(start.elapsed() < TIMEOUT, "only {} arrived", arrived.len());
         sleep(Duration::from_millis(5)).await;
         arrived.extend(inbox.try_iter().filter_map(|event| match event {
-            Event::Message(Input::Message(envelope), _) => Some(envelope.body),
+            Event::Message(Input::Packet(packet), _) => Some(packet.into_envelope().body),
             _ => None,
         }));
     }

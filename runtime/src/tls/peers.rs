@@ -137,31 +137,13 @@ impl PeerTls {
         })))
     }
 
-    /// Replaces the certificates for new connections. Open connections are not affected.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `material` lacks a CA or a certificate that the policy requires. The old certificates then remain in
-    /// use.
-    pub fn replace(&self, material: &Material) -> Result<(), Error> {
-        self.replace_with(&self.0.configurations.load().policy, material)
-    }
-
-    /// Replaces the certificates and the policy, except for the policy's `server_name`. The new policy also applies to
-    /// messages that arrive on open inbound connections. Open outbound connections are not affected.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `material` lacks a CA or a certificate that the policy requires. The old policy and certificates then
-    /// remain in use.
-    pub fn replace_with(&self, policy: &Policy, material: &Material) -> Result<(), Error> {
-        self.prepare(policy, material).map(|replace| replace())
-    }
-
     /// Checks a new policy and new certificates, and returns a function that applies them and cannot fail.
     ///
+    /// The policy's `server_name` is ignored. The new policy also applies to messages that arrive on open inbound
+    /// connections. Open outbound connections are not affected.
+    ///
     /// # Errors
-    /// Fails like [`replace_with`](Self::replace_with).
+    /// Fails if `material` lacks a CA or a certificate that the policy requires.
     pub fn prepare(&self, policy: &Policy, material: &Material) -> Result<impl FnOnce() + Send + use<>, Error> {
         let configurations = Arc::new(Configurations::new(policy, &self.0.server_name, material)?);
         let tls = self.clone();

@@ -71,9 +71,11 @@ impl Authority {
 /// Returns the TLS configuration of an agent that verifies server names. Without `verify_incoming`, the agent also
 /// accepts plaintext connections.
 pub(crate) fn agent(files: &Files, verify_incoming: bool) -> PeerTls {
-    let policy =
-        Policy { verify_incoming, verify_outgoing: true, verify_server_hostname: true, server_name: SERVER.to_owned() };
-    PeerTls::new(policy, &Material::load(files).unwrap()).unwrap()
+    PeerTls::new(policy(verify_incoming), &Material::load(files).unwrap()).unwrap()
+}
+
+fn policy(verify_incoming: bool) -> Policy {
+    Policy { verify_incoming, verify_outgoing: true, verify_server_hostname: true, server_name: SERVER.to_owned() }
 }
 
 /// Connects two agents. On success, returns the sender's identity as the receiver sees it. On failure, returns the
@@ -149,10 +151,11 @@ async fn replaced_certificates_apply_to_new_connections() {
     let (old, new) = (Authority::new(), Authority::new());
     let (first, second) = (agent(&old.sign(SERVER, 4000), true), agent(&new.sign(SERVER, 4000), true));
     assert!(connect(&first, &second, Proof::Server).await.is_err());
-    first.replace(&Material::load(&new.sign("client.dc1.consul", 4000)).unwrap()).unwrap();
+    let replace = |files| first.prepare(&policy(true), &Material::load(&files).unwrap()).map(|apply| apply());
+    replace(new.sign("client.dc1.consul", 4000)).unwrap();
     assert_eq!(connect(&first, &second, Proof::Server).await, Ok(PeerIdentity::Agent));
     let incomplete = Files { ca_file: old.path("ca.pem"), ..Files::default() };
-    assert!(first.replace(&Material::load(&incomplete).unwrap()).unwrap_err().to_string().contains("cert_file"));
+    assert!(replace(incomplete).unwrap_err().to_string().contains("cert_file"));
     assert_eq!(connect(&first, &second, Proof::Server).await, Ok(PeerIdentity::Agent));
 }
 

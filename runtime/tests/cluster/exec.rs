@@ -13,7 +13,7 @@ use lictor_runtime::Handle;
 use crate::harness::{Cluster, eventually, get, with_timeout};
 
 async fn ask(handle: &Handle, request: impl Into<Request>) -> Option<Response> {
-    with_timeout("a call is answered", handle.call(Call::new(request))).await.ok()
+    with_timeout("a call is answered", handle.call(Call::new(request))).await.reply.ok()
 }
 
 /// Starts a job as the coordinator would: creates a session, writes the job and fires the event.

@@ -1,7 +1,7 @@
-//! Tests the data that travels beside a reply.
+//! Tests the data that accompanies a reply.
 
 use lictor_core::api::txn::{self, KvOp, Verb};
-use lictor_core::api::{Call, Extensions, ReadOptions, Response, history, kv};
+use lictor_core::api::{Call, ReadOptions, Response, Submission, history, kv};
 use lictor_core::id::Index;
 use lictor_runtime::Handle;
 use lictor_test_require::require_full_size;
@@ -26,11 +26,11 @@ async fn prepare_deletion(handle: &Handle, prefix: &'static str) -> Call {
     for first in (0..KEYS).step_by(KEYS_PER_TRANSACTION) {
         let ops = (first..KEYS.min(first + KEYS_PER_TRANSACTION)).map(|number| set(number).into()).collect();
         let call = Call::new(txn::Request { ops, read: ReadOptions::default() });
-        eventually("the keys are written", || async { handle.call(call.clone()).await.ok() }).await;
+        eventually("the keys are written", || async { handle.call(call.clone()).await.reply.ok() }).await;
     }
 
     let enable = Call::new(history::Request::Enable { prefix: prefix.into(), settings: history::Settings::default() });
-    eventually("history is enabled", || async { handle.call(enable.clone()).await.ok() }).await;
+    eventually("history is enabled", || async { handle.call(enable.clone()).await.reply.ok() }).await;
     Call::new(kv::Request::DeleteTree { prefix: prefix.into() })
 }
 
@@ -43,13 +43,12 @@ async fn deletion_that_discards_history_has_the_ordinary_reply() {
     let handle = cluster.handle(cluster.leader().await);
 
     let deletion = prepare_deletion(&handle, "first/").await;
-    assert_eq!(handle.call(deletion.clone()).await, Ok(Response::Done(true)));
+    assert_eq!(handle.call(deletion.clone()).await.reply, Ok(Response::Done(true)));
 
     let large = prepare_deletion(&handle, "second/").await;
-    let (reply, extensions) = handle.call_with(large, Extensions::default().audited()).await;
-    assert_eq!(reply, Ok(Response::Done(true)));
-    assert!(extensions.has_discarded_history() && extensions.attribution().is_some(), "{extensions:?}");
+    let completion = handle.call(Submission { call: large, is_audited: true }).await;
+    assert_eq!(completion.reply, Ok(Response::Done(true)));
+    assert!(completion.has_discarded_history && completion.attribution.is_some(), "{completion:?}");
 
-    let repeated = handle.call_with(deletion, Extensions::default()).await;
-    assert_eq!(repeated, (Ok(Response::Done(true)), Extensions::default()));
+    assert_eq!(handle.call(deletion).await, Ok(Response::Done(true)).into());
 }

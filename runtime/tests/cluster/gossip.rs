@@ -7,21 +7,25 @@ use std::time::Duration;
 use crate::harness::{Cluster, TIMEOUT, config, eventually, with_timeout};
 use lictor_core::api::agent::{Member, MemberStatus, Request};
 use lictor_core::api::{Call, Error, Response};
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
 use lictor_core::io::Notice;
 use lictor_core::raft::Configuration;
-use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime, Storage};
+use lictor_runtime::{CheckTls, DataDir, GossipSockets, Handle, Options, Runtime, Storage};
 
 async fn join(handle: &Handle, addresses: &[SocketAddr]) -> Result<usize, Error> {
     let addresses = addresses.iter().map(SocketAddr::to_string).collect();
-    match with_timeout("joining is answered", handle.call(Call::new(Request::Join { addresses, wan: false }))).await? {
+    match with_timeout("joining is answered", handle.call(Call::new(Request::Join { addresses, wan: false })))
+        .await
+        .reply?
+    {
         Response::Joined(count) => Ok(count),
         other => panic!("unexpected: {other:?}"),
     }
 }
 
 async fn pool(handle: &Handle) -> Vec<Member> {
-    match with_timeout("the members are told", handle.call(Call::new(Request::Members { wan: false }))).await {
+    match with_timeout("the members are told", handle.call(Call::new(Request::Members { wan: false }))).await.reply {
         Ok(Response::Members(members)) => members,
         other => panic!("unexpected: {other:?}"),
     }
@@ -71,7 +75,7 @@ async fn pool_detects_joined_failed_and_left_members() {
 
     let leaving = cluster.follower().await;
     let (handle, ended) = (cluster.handle(leaving), cluster.ended(leaving));
-    with_timeout("leaving is answered", handle.call(Call::new(Request::Leave))).await.unwrap();
+    with_timeout("leaving is answered", handle.call(Call::new(Request::Leave))).await.reply.unwrap();
     assert_eq!(with_timeout("the agent is to be stopped", ended).await, Notice::Left);
     cluster.stop(leaving).await;
     for n in cluster.up() {
@@ -124,6 +128,9 @@ async fn client_agent_has_one_port_and_no_log() {
         connections_per_address: None,
         seed: 9,
         guard: None,
+        reconnect_timeout: None,
+        checks: CheckSettings::default(),
+        check_tls: CheckTls::default(),
     })
     .unwrap();
     assert_eq!((client.address(), client.gossip_address()), (address, address));

@@ -11,11 +11,12 @@ use lictor_core::api::agent::{AgentInfo, Settings};
 use lictor_core::api::kv::{self, Entries, PutMode};
 use lictor_core::api::operator::{self, RaftServer};
 use lictor_core::api::{Call, Consistency, Error, Read, ReadOptions, Response, agent, status};
+use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
 use lictor_core::id::{Index, PeerId};
 use lictor_core::io::Notice;
 use lictor_core::raft::{self, Configuration};
-use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Quota, Runtime, StartError, Storage};
+use lictor_runtime::{CheckTls, DataDir, GossipSockets, Handle, Options, Quota, Runtime, StartError, Storage};
 
 /// The timeout for every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -196,6 +197,9 @@ pub(crate) fn start(
         connections_per_address: None,
         seed,
         guard: None,
+        reconnect_timeout: None,
+        checks: CheckSettings::default(),
+        check_tls: CheckTls::default(),
     })
 }
 
@@ -236,14 +240,14 @@ pub(crate) async fn with_timeout<T>(what: &str, future: impl Future<Output = T>)
 }
 
 pub(crate) async fn leader_known_to(handle: &Handle) -> Option<SocketAddr> {
-    match handle.call(Call::new(status::Request::Leader)).await {
+    match handle.call(Call::new(status::Request::Leader)).await.reply {
         Ok(Response::Leader(leader)) => leader,
         other => panic!("unexpected: {other:?}"),
     }
 }
 
 pub(crate) async fn agent_info(handle: &Handle) -> AgentInfo {
-    match handle.call(Call::new(agent::Request::AgentInfo)).await {
+    match handle.call(Call::new(agent::Request::AgentInfo)).await.reply {
         Ok(Response::AgentInfo(agent_info)) => *agent_info,
         other => panic!("unexpected: {other:?}"),
     }
@@ -252,7 +256,7 @@ pub(crate) async fn agent_info(handle: &Handle) -> AgentInfo {
 /// Sends an operator request, retrying while there is no leader.
 pub(crate) async fn operate(handle: &Handle, request: operator::Request) -> Response {
     eventually("the operator is answered", || async {
-        match with_timeout("the operator is answered", handle.call(Call::new(request.clone()))).await {
+        match with_timeout("the operator is answered", handle.call(Call::new(request.clone()))).await.reply {
             Ok(response) => Some(response),
             Err(Error::NoLeader | Error::LeaderUnreachable | Error::LeadershipLost) => None,
             Err(error) => panic!("{request:?}: {error}"),
@@ -276,7 +280,7 @@ pub(crate) fn put_call(key: &str, value: impl Into<Vec<u8>>) -> Call {
 }
 
 pub(crate) async fn try_put(handle: &Handle, key: &str, value: &str) -> Result<(), Error> {
-    match with_timeout("a put is answered", handle.call(put_call(key, value))).await? {
+    match with_timeout("a put is answered", handle.call(put_call(key, value))).await.reply? {
         Response::Done(true) => Ok(()),
         other => panic!("unexpected: {other:?}"),
     }
@@ -293,7 +297,7 @@ pub(crate) fn get_call(key: &str, consistency: Consistency, index: Index) -> Cal
 }
 
 pub(crate) async fn read(handle: &Handle, call: Call) -> Result<Read<Entries>, Error> {
-    match with_timeout("a read is answered", handle.call(call)).await? {
+    match with_timeout("a read is answered", handle.call(call)).await.reply? {
         Response::KvEntries(read) => Ok(read),
         other => panic!("unexpected: {other:?}"),
     }
@@ -314,7 +318,7 @@ pub(crate) fn value(read: &Read<Entries>) -> Option<String> {
 pub(crate) async fn keys_on(handle: &Handle, prefix: &str) -> BTreeSet<String> {
     let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
     let request = kv::Request::Keys { prefix: prefix.to_owned().into(), separator: "".into(), read };
-    match handle.call(Call::new(request)).await {
+    match handle.call(Call::new(request)).await.reply {
         Ok(Response::KvKeys(read)) => {
             read.value.into_iter().map(|key| String::from_utf8(key.to_vec()).unwrap()).collect()
         }

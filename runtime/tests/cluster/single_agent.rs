@@ -110,13 +110,13 @@ async fn write_flood_on_full_disk_loses_nothing_acknowledged() {
     let mut flood: Vec<_> = (0..40)
         .map(|n| {
             let (handle, large) = (handle.clone(), large.clone());
-            tokio::spawn(async move { (n, handle.call(put_call(&format!("flood/{n}"), large)).await) })
+            tokio::spawn(async move { (n, handle.call(put_call(&format!("flood/{n}"), large)).await.reply) })
         })
         .collect();
     // Send small writes until the agent reports a full disk. The last few writes before that may block.
     for n in 40.. {
         let call = handle.clone();
-        let mut small = tokio::spawn(async move { (n, call.call(put_call(&format!("flood/{n}"), "x")).await) });
+        let mut small = tokio::spawn(async move { (n, call.call(put_call(&format!("flood/{n}"), "x")).await.reply) });
         match tokio::time::timeout(std::time::Duration::from_millis(50), &mut small).await {
             Ok(answered) if answered.as_ref().unwrap().1 == Err(Error::DiskFull) => break,
             Ok(_) => {}
@@ -195,17 +195,17 @@ async fn shutdown_keeps_acknowledged_writes() {
     let index = crate::harness::read(&handle, get_call("key", Consistency::Stale, Index(0))).await.unwrap().meta.index;
     let blocked = {
         let handle = handle.clone();
-        tokio::spawn(async move { handle.call(get_call("key", Consistency::Default, index)).await })
+        tokio::spawn(async move { handle.call(get_call("key", Consistency::Default, index)).await.reply })
     };
     let writes: Vec<_> = (0..100)
         .map(|n| {
             let handle = handle.clone();
-            tokio::spawn(async move { (n, handle.call(put_call(&format!("late/{n}"), "x")).await) })
+            tokio::spawn(async move { (n, handle.call(put_call(&format!("late/{n}"), "x")).await.reply) })
         })
         .collect();
     with_timeout("the agent stops", cluster.stop(0)).await;
     assert_eq!(with_timeout("the query ends", blocked).await.unwrap(), Err(Error::ShuttingDown));
-    assert_eq!(handle.call(get_call("key", Consistency::Stale, Index(0))).await, Err(Error::ShuttingDown));
+    assert_eq!(handle.call(get_call("key", Consistency::Stale, Index(0))).await.reply, Err(Error::ShuttingDown));
     assert_eq!(try_put(&handle, "key", "x").await, Err(Error::ShuttingDown));
 
     cluster.restart(0).await;
@@ -234,7 +234,7 @@ async fn invalid_and_foreign_frames_are_rejected_and_counted() {
         knows: lictor_core::protocol::Protocol::default(),
         reads: lictor_core::protocol::Protocol::default(),
     };
-    let good = wire::encode_frame(&foreign).to_vec();
+    let good = wire::encode_packet(&foreign.into()).to_vec();
     let mut flipped = good.clone();
     *flipped.last_mut().unwrap() ^= 1;
     let mut oversized = good[..wire::HEADER_BYTES].to_vec();
@@ -313,7 +313,7 @@ async fn write_until_it_ends(directory: &Path) {
     let large = vec![1; 500 << 10];
     with_timeout("the process ends", async {
         loop {
-            let _: Result<Response, Error> = handle.call(put_call("key", large.clone())).await;
+            let _: Result<Response, Error> = handle.call(put_call("key", large.clone())).await.reply;
         }
     })
     .await;
@@ -325,5 +325,5 @@ fn handle_is_usable_on_any_thread() {
     fn check<T: Send + Sync + Clone + 'static>() {}
     fn check_future<T: Send>(_: impl FnOnce(Handle, Call) -> T) {}
     check::<Handle>();
-    check_future(|handle, call| async move { handle.call(call).await });
+    check_future(|handle, call| async move { handle.call(call).await.reply });
 }

@@ -11,7 +11,7 @@ use lictor_core::agent::Agent;
 use lictor_core::api::{Call, Request, operator};
 use lictor_core::gossip::State;
 use lictor_core::id::Term;
-use lictor_core::io::{Incoming, Input, Notice, ServerEvent};
+use lictor_core::io::{Input, Notice, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
@@ -45,13 +45,11 @@ pub(crate) struct Handovers {
     last_transfer: Option<(Term, Instant)>,
 }
 
-fn call_in(input: &Incoming) -> Option<&Call> {
-    let envelope = match input {
-        Incoming::Input(Input::Call { call, .. }) => return Some(call),
-        Incoming::AuditedCall(_, call) | Incoming::ExtendedCall(_, call, _) => return Some(call),
-        _ => envelope_in(input)?,
-    };
-    if let Body::Forward(forward) = &envelope.body { Some(&forward.call) } else { None }
+fn call_in(input: &Input) -> Option<&Call> {
+    if let Input::Call { call, .. } = input {
+        return Some(call);
+    }
+    if let Body::Forward(forward) = &envelope_in(input)?.body { Some(&forward.call) } else { None }
 }
 
 /// Returns whether two followers could take over from a leader, and have been undisturbed since `since`.
@@ -82,9 +80,9 @@ fn has_successors(world: &World, host: usize, leader: &Agent, since: Instant) ->
 }
 
 impl Checker for Handovers {
-    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Input]) -> CheckOutcome {
         for input in inputs {
-            if matches!(input, Incoming::Input(Input::Datagram { .. } | Input::Stream { .. })) {
+            if matches!(input, Input::Datagram { .. } | Input::Stream { .. }) {
                 self.heard.insert(host, world.now());
             } else if let Some(call) = call_in(input)
                 && matches!(call.request, Request::Operator(operator::Request::TransferLeader { .. }))

@@ -7,7 +7,7 @@ use lictor_core::api::{self, Error, Response};
 use lictor_core::error::Busy;
 use lictor_core::gossip::{Gossip, Key};
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Incoming, Notice, PoolEvent};
+use lictor_core::io::{Input, Notice, PoolEvent};
 use lictor_core::keyring::{format_key, parse_key};
 use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
@@ -383,7 +383,7 @@ impl Checker for Keyrings {
             .map_or(Ok(()), |rings| ledger.check_results(id, call.invoked, request, rings))
     }
 
-    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Input]) -> CheckOutcome {
         for input in inputs {
             let Some(envelope) = envelope_in(input) else { continue };
             if let Body::Forward(forward) = &envelope.body

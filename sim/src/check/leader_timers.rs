@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use lictor_core::api::{Error, Request, Response, session};
 use lictor_core::id::{CallId, Index, SessionId, Term};
-use lictor_core::io::{Incoming, Notice, ServerEvent};
+use lictor_core::io::{Input, Notice, ServerEvent};
 use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
 use lictor_core::store::{Command, expiry};
 use lictor_core::time::{Duration, Instant};
@@ -216,7 +216,7 @@ impl Checker for LeaderTimers {
     }
 
     /// Records the renewals that arrive late or twice.
-    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Input]) -> CheckOutcome {
         for input in inputs {
             if let Some(Envelope { body: Body::Forward(forward), .. }) = envelope_in(input)
                 && let Some(id) = renewed_by(&forward.call.request)

@@ -5,7 +5,7 @@ use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::id::{CallId, SessionId};
-use lictor_core::io::{Incoming, Notice};
+use lictor_core::io::{Input, Notice};
 use lictor_core::time::{Duration, Instant};
 
 use super::replies::is_expected;
@@ -134,7 +134,7 @@ impl Locks {
 }
 
 impl Checker for Locks {
-    fn handle_inputs(&mut self, world: &mut World, host: usize, _: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, host: usize, _: &[Input]) -> CheckOutcome {
         let leader = world.agent(host).filter(|agent| agent.raft().is_leader());
         if leader.is_some_and(|agent| agent.raft().applied().index < world.record.model.applied()) {
             self.outdated_leader = world.now();

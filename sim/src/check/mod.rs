@@ -58,7 +58,7 @@ pub(crate) mod wakes;
 pub(crate) mod watch;
 pub(crate) mod window;
 
-use lictor_core::io::{Incoming, Input};
+use lictor_core::io::Input;
 use lictor_core::rpc::Envelope;
 
 pub use crate::kernel::checker::{CheckOutcome, Checker};
@@ -69,11 +69,10 @@ use crate::plan::Plan;
 /// The longest latency at which the rules about health apply. Only a hand-written plan has a slower network.
 const LAN_LATENCY_US: u64 = 50_000;
 
-/// Returns the message from another agent that an input carries, with or without a header.
-fn envelope_in(input: &Incoming) -> Option<&Envelope> {
+/// Returns the message from another agent that an input carries.
+fn envelope_in(input: &Input) -> Option<&Envelope> {
     match input {
-        Incoming::Input(Input::Message(envelope)) => Some(envelope),
-        Incoming::Packet(packet) => Some(packet.envelope()),
+        Input::Packet(packet) => Some(packet.envelope()),
         _ => None,
     }
 }

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use lictor_core::agent::Agent;
-use lictor_core::io::{FileName, Incoming, Input};
+use lictor_core::io::{FileName, Input};
 use lictor_core::raft::{Message, MessageKind};
 use lictor_core::recovery::{self, Recovered};
 use lictor_core::rng::Rng;
@@ -120,7 +120,7 @@ impl PowerCuts {
             return Ok(());
         }
         disk.delete(newest);
-        let refusal = recovery::recover_server(&mut disk, target.config.id).err();
+        let refusal = recovery::recover(&mut disk, Some(target.config.id), usize::MAX).err();
         require!(
             refusal.is_none(),
             "disk/compaction-keeps-fallback",
@@ -141,7 +141,7 @@ impl PowerCuts {
             return Ok(());
         }
 
-        let Ok(damaged) = recovery::recover_server(&mut disk, target.config.id) else { return Ok(()) };
+        let Ok(damaged) = recovery::recover(&mut disk, Some(target.config.id), usize::MAX) else { return Ok(()) };
         require!(
             damaged.log.end.extent().seq == seq,
             "disk/rot-is-not-torn",
@@ -157,7 +157,7 @@ impl PowerCuts {
 /// Recovers the state on a copy of a server's disk, and checks that it keeps the server's promises.
 fn check_recovery(world: &World, host: usize, disk: &mut Disk) -> Result<Recovered, String> {
     let target = &world.hosts[host];
-    let recovered = recovery::recover_server(disk, target.config.id).map_err(|why| {
+    let recovered = recovery::recover(disk, Some(target.config.id), usize::MAX).map_err(|why| {
         violation!(
             "store/recoverable",
             [Server(target.server), Disk],
@@ -193,7 +193,7 @@ fn check_restart(world: &World, host: usize, recovered: Recovered) -> CheckOutco
     let target = &world.hosts[host];
     let server = target.server;
     let now = target.clock.local(world.now());
-    let agent = Agent::start_within(target.config.clone(), target.networks.clone(), 0, recovered, now);
+    let agent = Agent::start(target.config.clone(), 0, recovered, now);
 
     let length = agent.raft().log().last().index.0;
     let owed = world.record.raft.owed_entries(server);
@@ -226,8 +226,8 @@ impl Checker for PowerCuts {
         Ok(())
     }
 
-    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
-        let has_changed_files = inputs.iter().any(|input| matches!(input, Incoming::Input(Input::JobDone { .. })));
+    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Input]) -> CheckOutcome {
+        let has_changed_files = inputs.iter().any(|input| matches!(input, Input::JobDone { .. }));
         if has_changed_files { self.check_fallback(world, host) } else { Ok(()) }
     }
 

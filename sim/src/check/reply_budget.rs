@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::api::{Error, Request};
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
@@ -139,7 +139,7 @@ impl Checker for ReplyBudget {
         Ok(())
     }
 
-    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Input]) -> CheckOutcome {
         for input in inputs {
             let Some(envelope) = envelope_in(input) else { continue };
             let (key, call) = match (&envelope.body, input) {
@@ -148,7 +148,7 @@ impl Checker for ReplyBudget {
                     self.note_sign_of_life(world.now(), envelope.to, *origin);
                     ((*origin, *id), None)
                 }
-                (_, Incoming::Packet(packet)) => {
+                (_, Input::Packet(packet)) => {
                     packet
                         .caller_run()
                         .into_iter()

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::gossip::{self, Member};
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::status::{Inspection, Kind, Level, Observations, Validity};
 use lictor_core::time::Duration;
 
@@ -82,9 +82,9 @@ impl Checker for Status {
         Ok(())
     }
 
-    fn handle_inputs(&mut self, _: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, _: &mut World, host: usize, inputs: &[Input]) -> CheckOutcome {
         for input in inputs {
-            if let Incoming::Inspection(found) = input {
+            if let Input::Inspection(found) = input {
                 let problems = assess(found).into_iter().filter_map(|(kind, level)| Some((kind, level?)));
                 self.expected.insert(host, problems.collect());
                 self.is_inspected = true;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::{Request, agent};
 use lictor_core::id::{CallId, Index};
-use lictor_core::io::{Incoming, Input, Notice};
+use lictor_core::io::{Input, Notice};
 use lictor_core::registrations::{RegistrationEvent, Registrations};
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
@@ -133,6 +133,7 @@ const fn is_change(request: &Request) -> bool {
         Request::Agent(
             agent::Request::RegisterService(_)
                 | agent::Request::ReplaceService(_)
+                | agent::Request::UpdateService(_)
                 | agent::Request::DeregisterService { .. }
                 | agent::Request::RegisterCheck(_)
                 | agent::Request::DeregisterCheck { .. }
@@ -205,8 +206,8 @@ impl Checker for Visibility {
         Ok(())
     }
 
-    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
-        if let [Incoming::Input(Input::Call { id, .. }) | Incoming::ExtendedCall(id, ..)] = inputs
+    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Input]) -> CheckOutcome {
+        if let [Input::Call { id, .. }] = inputs
             && world.open_call(*id).is_some_and(|open| !open.is_hostile && is_change(&open.call.request))
             && let (Some(agent), Some(known)) = (world.agent(host), self.hosts.get_mut(&host))
             && agent.poll_timeout().is_none_or(|due| due > world.hosts[host].clock.local(world.now()))

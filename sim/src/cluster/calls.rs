@@ -89,12 +89,6 @@ impl Cluster {
         self.start_call(host, call, |ask| ask)
     }
 
-    /// Sends a call like [`call_with`](Self::call_with), with extensions beside it.
-    #[track_caller]
-    pub fn call_extended(&mut self, host: u64, call: Call, extensions: lictor_core::api::Extensions) -> CallId {
-        self.start_call(host, call, |ask| ask.extended(extensions))
-    }
-
     /// Sends a call like [`call_with`](Self::call_with), and asks for its [attribution](Self::take_attribution).
     #[track_caller]
     pub fn call_audited(&mut self, host: u64, call: Call) -> CallId {

@@ -182,7 +182,7 @@ impl Cluster {
 
     /// Restarts a host's agent, which from then on gossips only with members in the given networks.
     pub fn restart_within(&mut self, host: u64, networks: AllowedNetworks) {
-        self.world.hosts[index(host)].networks = networks;
+        self.world.hosts[index(host)].config.networks = networks;
         self.restart(host);
     }
 
@@ -396,7 +396,7 @@ impl Cluster {
     /// Feeds a raw input to an agent, such as a forged message. An agent that is not running ignores it.
     pub fn input(&mut self, host: u64, input: Input) {
         if self.is_running(host) {
-            self.has_other_writers |= matches!(input, Input::Message(_) | Input::Call { .. });
+            self.has_other_writers |= matches!(input, Input::Packet(_) | Input::Call { .. });
             self.world.disturb();
             self.world.feed(index(host), input);
             self.settle(Ok(()));
@@ -407,7 +407,7 @@ impl Cluster {
     pub fn inspect(&mut self) {
         let hosts: Vec<u64> = self.agents().map(|(host, _)| host).collect();
         for host in hosts {
-            self.world.feed(index(host), lictor_core::io::Incoming::Inspection(Box::default()));
+            self.world.feed(index(host), lictor_core::io::Input::Inspection(Box::default()));
         }
         self.settle(Ok(()));
     }

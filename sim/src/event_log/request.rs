@@ -23,8 +23,8 @@ pub(crate) fn call(call: &Call) -> String {
     line(&call.request).params("dc", &call.datacenter).to_string()
 }
 
-/// Formats an update of the service `id`. Unlike other bodies, it keeps the empty values that have an effect.
-pub(crate) fn service_update(id: &str, update: &ServiceUpdate) -> String {
+/// Formats an update of a service. Unlike other bodies, it keeps the empty values that have an effect.
+fn service_update(update: &ServiceUpdate) -> Line {
     let fields = [
         ("Tags", update.tags.is_some(), json!(update.tags)),
         ("AddTags", !update.add_tags.is_empty(), json!(update.add_tags)),
@@ -39,7 +39,7 @@ pub(crate) fn service_update(id: &str, update: &ServiceUpdate) -> String {
         ),
     ];
     let body: Value = fields.into_iter().filter_map(|(name, is_set, value)| is_set.then_some((name, value))).collect();
-    Line { body: Some(body.to_string()), ..put("agent/service-update/", id) }.to_string()
+    Line { body: Some(body.to_string()), ..put("agent/service-update/", &update.id) }
 }
 
 /// Formats a key-value request.
@@ -345,6 +345,7 @@ fn agent(request: &agent::Request) -> Line {
         Agent::RegisterService(service) | Agent::ReplaceService(service) => put("agent/service/register", "")
             .flag("replace-existing-checks", matches!(request, Agent::ReplaceService(_)))
             .json(&service_definition(service)),
+        Agent::UpdateService(update) => service_update(update),
         Agent::DeregisterService { id } => put("agent/service/deregister/", id),
         Agent::RegisterCheck(check) => put("agent/check/register", "").json(&check_definition(check)),
         Agent::DeregisterCheck { id } => put("agent/check/deregister/", id),

@@ -77,7 +77,7 @@ impl Fault for Stranger {
                     knows: Protocol::default(),
                     reads: Protocol::default(),
                 };
-                world.feed(to, Input::Message(envelope));
+                world.feed(to, Input::Packet(envelope.into()));
             }
         }
         Ok(())

@@ -78,9 +78,7 @@ impl Gateway {
             Some(token) => Ask::of(question.call.clone()).with_token(Some(token.clone())),
             None => Ask::of(question.call.clone()),
         };
-        let call = world
-            .ask(host, ask.extended(question.extensions().clone()).by(guest))
-            .expect("the agent should be running");
+        let call = world.ask(host, ask.by(guest)).expect("the agent should be running");
         observer.handle_call(guest, call, &question.call.request);
         self.open.insert(call, Open { id, method, path, question });
         None

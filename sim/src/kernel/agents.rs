@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::api::Request;
 use lictor_core::id::CallId;
-use lictor_core::io::{self, Incoming, Input, Notice, Outgoing, Output, PoolEvent, ServerEvent, SnapshotEvent};
+use lictor_core::io::{self, Input, Notice, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, MessageKind};
 use lictor_core::rpc::{Body, SentCall};
@@ -37,8 +37,8 @@ const MAX_IDLE_STEPS: u32 = 100_000;
 impl World {
     /// Adds an input to an agent's inbox. The agent processes the input after a short delay, or when its paused host
     /// resumes.
-    pub(crate) fn feed(&mut self, host: usize, input: impl Into<Incoming>) {
-        self.hosts[host].inbox.push(input.into());
+    pub(crate) fn feed(&mut self, host: usize, input: Input) {
+        self.hosts[host].inbox.push(input);
         self.schedule_run(host);
     }
 
@@ -48,8 +48,7 @@ impl World {
     /// Such a query waits in the agent's read queue. Normally only expensive reads are queued, but a plan can lower the
     /// threshold with `offload_rows`.
     pub(crate) fn has_queued_reads(&self, host: usize) -> bool {
-        let has_task =
-            || self.hosts[host].inbox.iter().any(|input| matches!(input, Incoming::Input(Input::ReadDone(_))));
+        let has_task = || self.hosts[host].inbox.iter().any(|input| matches!(input, Input::ReadDone(_)));
         has_task() || self.agent(host).is_some_and(Agent::has_queued_reads)
     }
 
@@ -134,13 +133,12 @@ impl World {
         let rest = !target.inbox.is_empty();
         for input in &inputs {
             match input {
-                Incoming::Input(Input::Call { id, call }) => self.call_enters(host, *id, &call.request)?,
-                Incoming::ExtendedCall(id, call, _) => self.call_enters(host, *id, &call.request)?,
-                Incoming::Input(Input::CheckDone { id, finding }) => {
+                Input::Call { id, call, .. } => self.call_enters(host, *id, &call.request)?,
+                Input::CheckDone { id, finding } => {
                     let event = CheckRunEvent::Finished(*id, finding);
                     self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
                 }
-                Incoming::Drain => self.hosts[host].drain.get_or_insert_default().is_delivered = true,
+                Input::Drain => self.hosts[host].drain.get_or_insert_default().is_delivered = true,
                 _ => {}
             }
         }
@@ -156,10 +154,10 @@ impl World {
                 "{} is in a busy loop: it keeps requesting an immediate timeout",
                 name(host)
             );
-            inputs.push(Input::Timeout.into());
+            inputs.push(Input::Timeout);
         }
         if let Some(time) = self.poll_time_of_day(host, local) {
-            inputs.insert(0, Input::TimeOfDay(time).into());
+            inputs.insert(0, Input::TimeOfDay(time));
         }
         self.each_checker(|checker, world| checker.handle_inputs(world, host, &inputs))?;
         let mut output = self.watch_marks(host, |target| {
@@ -181,22 +179,7 @@ impl World {
         self.check_wall_clock(host, local)?;
         self.observe(host)?;
         while let Some(next) = output {
-            match next {
-                Outgoing::Output(output) => self.carry_out(host, output)?,
-                Outgoing::Attribution(id, attribution) => self.calls.attribute(id, attribution),
-                Outgoing::Unsynced(id) => self.hosts[host].disk.waive_syncs(id),
-                Outgoing::Packet(to, packet) | Outgoing::RemotePacket(to, _, packet) => {
-                    if self.directed.is_some() {
-                        self.intercept(host, Output::Message { to, envelope: packet.envelope().clone() })?;
-                    }
-                    if datacenter_at(to).is_some() {
-                        self.send_remote_message(host, to, &packet);
-                    } else {
-                        self.send(host, to, &packet)?;
-                    }
-                }
-                _ => {}
-            }
+            self.carry_out(host, next)?;
             output = self.watch_marks(host, |target| target.agent.as_mut().and_then(Agent::poll));
             // Performing the outputs of one batch may have started another batch.
             if output.is_some() {
@@ -254,17 +237,19 @@ impl World {
             self.strike_at(host, Trigger::Action(moment));
         }
         match output {
-            Output::Reply { id, reply } => {
-                if let Some(answer) = self.answer_remote_call(id, Answer::Reply(reply)) {
+            Output::Reply { id, completion } => {
+                if let Some(attribution) = completion.attribution {
+                    self.calls.attribute(id, attribution);
+                }
+                if let Some(answer) = self.answer_remote_call(id, Answer::Reply(completion.reply)) {
                     self.end_call(id, answer);
                 }
             }
-            Output::Message { to, envelope } if datacenter_at(to).is_some() => {
-                self.send_remote_message(host, to, &envelope.into());
+            Output::Packet { to, packet } if datacenter_at(to).is_none() => self.send(host, to, &packet)?,
+            Output::Packet { to, packet } | Output::RemotePacket { to, packet, .. } => {
+                self.send_remote_message(host, to, &packet);
             }
-            Output::MessageAbroad { to, envelope, .. } => self.send_remote_message(host, to, &envelope.into()),
             Output::Wan(transmit) => self.send_wan(host, transmit),
-            Output::Message { to, envelope } => self.send(host, to, &envelope.into())?,
             Output::Persist(write) => self.write(host, write),
             Output::Job(job) => self.file_task(host, job)?,
             Output::Reserve { file, size } => self.reserve(host, file, size),
@@ -308,6 +293,7 @@ impl World {
                 self.each_workload(|workload, world| workload.handle_child(world, host, &action))?;
             }
             Output::Notice(notice) => self.handle_notice(host, &notice)?,
+            Output::HistoryDiscarded { .. } | Output::Identity(_) => {}
         }
         Ok(())
     }
@@ -421,9 +407,8 @@ impl World {
         self.trace.word(u64::from(checksum(frame)));
         self.hosts[to].traffic.count(frame);
         let input = match decode(frame, self.hosts[to].config.protocol) {
-            Ok(Content::Packet(packet)) => return self.feed(to, packet),
+            Ok(Content::Packet(packet)) => Input::Packet(packet),
             Ok(Content::Gossip(bytes)) => Input::Stream { from: self.hosts[from].address(), bytes },
-            Ok(other) => unreachable!("the kernel should know every type of frame: {other:?}"),
             Err(reason) => {
                 // In a directed test, the network never corrupts frames.
                 let is_explained = self.directed.is_none() || matches!(reason, Malformed::Version(_));

@@ -58,7 +58,11 @@ impl Moment {
         Some(match output {
             Output::Persist(_) => Self::Writes,
             Output::Job(_) => Self::WritesFile,
-            Output::Reply { reply: Ok(lictor_core::api::Response::Done(true)), .. } => Self::Confirms,
+            Output::Reply { completion, .. }
+                if matches!(completion.reply, Ok(lictor_core::api::Response::Done(true))) =>
+            {
+                Self::Confirms
+            }
             Output::Notice(Notice::Raft(Event::Campaigning { .. })) => Self::Campaigns,
             Output::Notice(Notice::Raft(Event::BecameLeader { .. })) => Self::Leads,
             Output::Notice(Notice::Snapshot(SnapshotEvent::Sending { .. })) => Self::SendsSnapshot,

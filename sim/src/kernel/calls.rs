@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 use lictor_core::api::audit::Attribution;
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::session::Request as Sessions;
-use lictor_core::api::{Call, Consistency, Extensions, Reply, Request, Response};
+use lictor_core::api::{Call, Consistency, Reply, Request, Response};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, Index};
-use lictor_core::io::{Incoming, Input};
+use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
@@ -39,8 +39,6 @@ pub struct Ask {
     attribution: Option<Attribution>,
     /// An optional replacement for `call`. The agent receives the replacement, while checkers still see the original.
     served: Option<Box<Call>>,
-    /// The extensions that the agent receives beside the call.
-    extensions: Extensions,
 }
 
 impl Ask {
@@ -63,7 +61,6 @@ impl Ask {
             may_go_remote: false,
             attribution: None,
             served: None,
-            extensions: Extensions::default(),
         }
     }
 
@@ -97,11 +94,6 @@ impl Ask {
     /// see the original call.
     pub(crate) fn served_as(self, call: Call) -> Self {
         Self { served: Some(Box::new(call)), ..self }
-    }
-
-    /// Sends extensions beside the call.
-    pub(crate) fn extended(self, extensions: Extensions) -> Self {
-        Self { extensions, ..self }
     }
 
     /// Asks the agent for the call's attribution, as the audit log does.
@@ -195,21 +187,9 @@ pub struct OpenCall {
     pub(crate) attribution: Option<Attribution>,
     /// The call that the agent receives, if it differs from `call`.
     served: Option<Box<Call>>,
-    /// The extensions that the agent receives beside the call.
-    pub(crate) extensions: Extensions,
 }
 
 impl OpenCall {
-    /// Describes the request in the terms of the HTTP API.
-    fn describe_request(&self) -> String {
-        match (&self.call.request, self.extensions.service_update()) {
-            (Request::Agent(lictor_core::api::agent::Request::RegisterService(service)), Some(update)) => {
-                request::service_update(&service.id, update)
-            }
-            _ => request::call(&self.call),
-        }
-    }
-
     /// Returns the oldest index that a read is allowed to reflect. For a stale read, this is 0.
     #[must_use]
     pub fn low(&self) -> Index {
@@ -310,7 +290,6 @@ impl World {
             may_go_remote,
             attribution,
             served,
-            extensions,
         } = ask;
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
@@ -352,7 +331,6 @@ impl World {
             is_hostile,
             attribution,
             served,
-            extensions,
         };
         log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
         let may_go_remote = may_go_remote && matches!(caller, Caller::Workload(_));
@@ -393,7 +371,7 @@ impl World {
             Some(token) => format!(", with the token {token}"),
             None => ", without a token".to_owned(),
         };
-        format!("{who} at {}{through}{token}: {}", name(*host), open.describe_request())
+        format!("{who} at {}{through}{token}: {}", name(*host), request::call(call))
     }
 
     /// Logs the end of a call, including the client's full response.
@@ -456,14 +434,8 @@ impl World {
             self.end_call(id, Answer::Reply(reply));
             return;
         }
-        let call = call.clone();
-        let extensions = open.extensions.clone();
-        let extensions = if open.attribution.is_some() { extensions.audited() } else { extensions };
-        if extensions.is_empty() {
-            self.feed(host, Input::Call { id, call });
-        } else {
-            self.feed(host, Incoming::ExtendedCall(id, Box::new(call), extensions));
-        }
+        let input = Input::Call { id, call: call.clone(), is_audited: open.attribution.is_some(), is_audited: false };
+        self.feed(host, input);
     }
 
     /// Closes a call and queues `answer` for its client. Queues nothing if the call has already ended.
@@ -591,7 +563,7 @@ fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String 
         "{why}\n    call {id} by client {client} on {}{token} (started at {invoked}, when clients had already seen \
          index {floor}): {} -> {}",
         name(*host),
-        open.describe_request(),
+        request::call(call),
         describe_answer(answer)
     );
     let subjects = [Subject::Host(*host), Subject::Call(id)].into_iter().chain(subjects_of(&call.request));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use lictor_core::api::Request;
 use lictor_core::id::CallId;
-use lictor_core::io::{Incoming, Notice};
+use lictor_core::io::{Input, Notice};
 use lictor_core::rpc::Envelope;
 use lictor_core::time::Duration;
 
@@ -32,7 +32,7 @@ pub trait Checker: fmt::Debug + Send {
     }
 
     /// Inspects the inputs that an agent is about to handle in one step.
-    fn handle_inputs(&mut self, _world: &mut World, _host: usize, _inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, _world: &mut World, _host: usize, _inputs: &[Input]) -> CheckOutcome {
         Ok(())
     }
 

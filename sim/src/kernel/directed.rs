@@ -11,6 +11,7 @@ use std::mem;
 use std::net::IpAddr;
 use std::ops::Range;
 
+use lictor_core::api::Completion;
 use lictor_core::config::Config;
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
@@ -229,7 +230,7 @@ impl World {
         let is_open = matches!(&output, Output::Reply { id, .. } if self.open_call(*id).is_some());
         let directed = self.directed_mut();
         match output {
-            Output::Reply { id, ref reply } => {
+            Output::Reply { id, completion: Completion { ref reply, .. } } => {
                 require!(
                     is_open || directed.abandoned.remove(&id),
                     "calls/one-reply",
@@ -243,7 +244,8 @@ impl World {
                 *directed.log_writes.entry(host).or_default() += 1;
                 return Ok(Some(output));
             }
-            Output::Message { to, envelope } | Output::MessageAbroad { to, envelope, .. } => {
+            Output::Packet { to, packet } | Output::RemotePacket { to, packet, .. } => {
+                let envelope = packet.envelope();
                 let expected = directed.peers.get(&envelope.to).copied().unwrap_or_else(|| server_of(envelope.to));
                 require!(
                     host_at(to) == Some(expected) || directed.copied.contains(&envelope.to),
@@ -257,7 +259,7 @@ impl World {
                 if let Some(messages) = &mut directed.messages {
                     messages.push((now, envelope.clone()));
                 }
-                return Ok(Some(Output::Message { to, envelope }));
+                return Ok(Some(Output::Packet { to, packet }));
             }
             Output::Wan(Transmit::Datagram { to, bytes }) => {
                 self.send_packet(host, to, Packet { is_stream: false, is_wan: true, bytes });

@@ -50,8 +50,6 @@ pub(crate) struct Disk {
     /// The queued file tasks. The first is in progress if `is_at_job` is set.
     jobs: VecDeque<Job>,
     is_at_job: bool,
-    /// The queued file tasks that are not synced.
-    unsynced_jobs: BTreeSet<JobId>,
     /// The file of each unsynced operation since the operating system last wrote back its cache.
     dirty: Vec<FileName>,
     /// Renames that a power loss may undo, in order.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ impl World {
         if !target.config.server {
             self.fleet.ephemeral.insert(target.config.name.clone(), timeout);
         }
-        self.feed(host, Incoming::ReconnectTimeout(timeout));
+        self.feed(host, Input::ReconnectTimeout(timeout));
     }
 
     /// Stops a host without warning, and gives it an empty disk and a new node ID. The host keeps its name.

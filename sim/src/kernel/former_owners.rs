@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::api::{Request, acl};
-use lictor_core::io::{CheckResult, Incoming, Input, JobOutcome, Outgoing, Output, Packet};
+use lictor_core::io::{CheckResult, Input, JobOutcome, Output, Packet};
 use lictor_core::rpc::Body;
 use lictor_core::wire;
 
@@ -34,7 +34,7 @@ pub(crate) struct FormerOwner {
     clock: Clock,
     gossip_address: SocketAddr,
     pub(crate) presence: Presence,
-    inbox: Vec<Incoming>,
+    inbox: Vec<Input>,
     has_exited: bool,
 }
 
@@ -73,12 +73,12 @@ impl World {
     /// Delivers a frame if a former owner is connected at the address.
     pub(super) fn send_to_former_owner(&mut self, to: SocketAddr, frame: &Bytes) {
         if let Some(owner) = self.connected_owner(to.ip()) {
-            owner.inbox.extend(decode_message(frame).map(Incoming::from));
+            owner.inbox.extend(decode_message(frame).map(Input::Packet));
         }
     }
 
     /// Returns the inbox of the former owner that is connected at the address.
-    pub(super) fn inbox_of_former_owner(&mut self, to: SocketAddr) -> Option<&mut Vec<Incoming>> {
+    pub(super) fn inbox_of_former_owner(&mut self, to: SocketAddr) -> Option<&mut Vec<Input>> {
         self.connected_owner(to.ip()).map(|owner| &mut owner.inbox)
     }
 
@@ -96,38 +96,33 @@ impl World {
                 continue;
             }
 
-            owner.agent.handle(now, Input::Timeout.into());
+            owner.agent.handle(now, Input::Timeout);
             for input in std::mem::take(&mut owner.inbox) {
                 owner.agent.handle(now, input);
             }
-            while let Some(outgoing) = self.former_owners[number].agent.poll() {
-                self.carry_out_for_owner(number, outgoing);
+            while let Some(output) = self.former_owners[number].agent.poll() {
+                self.carry_out_for_owner(number, output);
             }
         }
         self.former_owners.retain(|owner| !owner.has_exited);
     }
 
-    fn carry_out_for_owner(&mut self, number: usize, outgoing: Outgoing) {
+    fn carry_out_for_owner(&mut self, number: usize, output: Output) {
         let owner = &mut self.former_owners[number];
         let from = owner.gossip_address;
         let is_connected = owner.presence == Presence::Connected;
-        let output = match outgoing {
-            Outgoing::Packet(to, packet) if is_connected => return self.deliver_from_owner(to, &packet),
-            Outgoing::Output(output) => output,
-            _ => return,
-        };
         match output {
-            Output::Message { to, envelope } if is_connected => self.deliver_from_owner(to, &envelope.into()),
+            Output::Packet { to, packet } if is_connected => self.deliver_from_owner(to, &packet),
             Output::Datagram { to, bytes } if is_connected => {
                 self.gossip_from_owner(to, Input::Datagram { from, bytes });
             }
             Output::Stream { to, bytes } if is_connected => self.gossip_from_owner(to, Input::Stream { from, bytes }),
-            Output::Job(job) => owner.inbox.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }.into()),
+            Output::Job(job) => owner.inbox.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
             Output::RunCheck(run) => {
                 let finding = CheckResult::Failed { reason: "the machine was given up".to_owned() };
-                owner.inbox.push(Input::CheckDone { id: run.id, finding }.into());
+                owner.inbox.push(Input::CheckDone { id: run.id, finding });
             }
-            Output::Background(task) => owner.inbox.extend(task.run().map(|outcome| Input::ReadDone(outcome).into())),
+            Output::Background(task) => owner.inbox.extend(task.run().map(Input::ReadDone)),
             Output::Notice(notice) if notice.is_fatal() => {
                 owner.has_exited = true;
                 log_event!(self, Kind::Action, "the former owner at {from} exits");

@@ -11,7 +11,7 @@ use lictor_core::api::agent::{CheckDefinition, Definitions, ServiceDefinition};
 use lictor_core::config::{self, Config};
 use lictor_core::gossip::Key;
 use lictor_core::id::{CallId, PeerId, WriteSeq};
-use lictor_core::io::{FileName, FileOp, Incoming, Write};
+use lictor_core::io::{FileName, FileOp, Input, Write};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::{self, Files, LogMark, Recovered};
@@ -49,7 +49,6 @@ pub(crate) struct Host {
     /// The highest protocol version that this server has ever supported, across all builds that it has run.
     pub(crate) has_known: Protocol,
     pub(crate) config: Config,
-    pub(crate) networks: config::AllowedNetworks,
     /// The setting `advertise_reconnect_timeout`.
     pub(crate) reconnect_timeout: Option<Duration>,
     pub(crate) check_settings: lictor_core::check_run::CheckSettings,
@@ -69,7 +68,7 @@ pub(crate) struct Host {
     /// dropped.
     pub(crate) generation: u64,
     /// Inputs for the next step of the agent.
-    pub(crate) inbox: Vec<Incoming>,
+    pub(crate) inbox: Vec<Input>,
     /// Calls that arrived while the host was paused.
     pub(crate) waiting: Vec<CallId>,
     /// Whether a step of the agent is scheduled.
@@ -254,7 +253,6 @@ impl Host {
         configure(number, &mut config);
         Self {
             config,
-            networks: config::AllowedNetworks::default(),
             reconnect_timeout: None,
             check_settings: Default::default(),
             must_rejoin: false,
@@ -410,7 +408,7 @@ impl Host {
 
     /// Recovers the server's state, and keeps about `log_bytes` of committed entries.
     fn read_log_within(&mut self, log_bytes: usize) -> Result<Recovered, Refusal> {
-        match recovery::recover_server_within(&mut self.disk, self.config.id, log_bytes) {
+        match recovery::recover(&mut self.disk, Some(self.config.id), log_bytes) {
             Err(why) if why.can_rejoin() && self.is_setting_log_aside => {
                 let Ok(recovered) = recovery::set_log_aside(&mut self.disk);
                 Ok(recovered)
@@ -457,13 +455,7 @@ impl Host {
         self.must_rejoin = recovered.must_rejoin;
         self.config.local.time_of_day = Some(self.read_wall_clock(now));
         self.log_marks.start(recovered.log.end.extent().seq);
-        let agent = Agent::start_within(
-            self.config.clone(),
-            self.networks.clone(),
-            self.rng.u64(),
-            recovered,
-            self.clock.local(now),
-        );
+        let agent = Agent::start(self.config.clone(), self.rng.u64(), recovered, self.clock.local(now));
         self.view = Some(agent.view().clone());
         self.agent = Some(agent);
         self.generation += 1;
@@ -573,7 +565,7 @@ pub(crate) type Refusal = recovery::Failure<Infallible>;
 
 /// Runs the agent's startup recovery on `disk`, and returns the recovered state.
 pub(crate) fn recover(disk: &mut Disk) -> Result<Recovered, Refusal> {
-    recovery::recover(disk)
+    recovery::recover(disk, None, usize::MAX)
 }
 
 impl Files for Disk {

@@ -3,7 +3,7 @@
 use lictor_core::api::agent::{Reloadable, Request};
 use lictor_core::api::rate_limit::Rate;
 use lictor_core::api::storage;
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,7 @@ impl World {
         // A crowd's memory limits are too small for the data of the other workloads.
         let configured = self.plan.has("crowd").then_some(1 << 30);
         settings.quota = self.overload.map(|overload| overload.quota).or(configured);
-        self.feed(host, Incoming::Quota(settings));
+        self.feed(host, Input::Quota(settings));
     }
 
     /// Gives a running server the limits of the current overload, or its configured limits if there is none.

@@ -77,7 +77,7 @@ impl World {
         self.record.observe(now, server, agent, true)?;
         self.each_checker(|checker, world| checker.handle_start(world, host))?;
         if self.hosts[host].check_settings != Default::default() {
-            self.feed(host, lictor_core::io::Incoming::CheckSettings(self.hosts[host].check_settings));
+            self.feed(host, lictor_core::io::Input::CheckSettings(self.hosts[host].check_settings));
         }
         if self.hosts[host].memory_limit.is_some() {
             self.send_storage_settings(host);

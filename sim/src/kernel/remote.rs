@@ -297,7 +297,7 @@ impl World {
             datacenter_name(datacenter),
             host = name(host)
         );
-        self.feed(host, Input::Call { id: own, call });
+        self.feed(host, Input::Call { id: own, call, is_audited: false });
     }
 
     /// Sends a call's answer to its client if the client is in another datacenter. If the client is local, returns the

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use lictor_core::api::{Request, agent};
 use lictor_core::id::CallId;
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::time::Duration;
 
 use super::World;
@@ -20,7 +20,7 @@ pub(super) const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The state of a process that is about to restart.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Drain {
-    /// Whether the agent has received [`Incoming::Drain`].
+    /// Whether the agent has received [`Input::Drain`].
     pub(super) is_delivered: bool,
     late_calls: u32,
 }
@@ -42,7 +42,7 @@ impl World {
     pub(crate) fn begin_draining(&mut self, host: usize) {
         if self.agent(host).is_some() && self.hosts[host].drain.is_none() {
             self.hosts[host].drain = Some(Drain::default());
-            self.feed(host, Incoming::Drain);
+            self.feed(host, Input::Drain);
         }
     }
 

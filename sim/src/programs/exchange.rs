@@ -98,8 +98,6 @@ impl Scope {
             api::Request::Catalog(catalog::Request::Service { name, .. }) => {
                 Self::Service { name: name.clone(), is_healthy_only: false }
             }
-            // An update of a service has no name.
-            api::Request::Agent(agent::Request::RegisterService(service)) if service.name.is_empty() => Self::Other,
             api::Request::Agent(agent::Request::RegisterService(service) | agent::Request::ReplaceService(service)) => {
                 Self::Register {
                     id: if service.id.is_empty() { &service.name } else { &service.id }.clone(),

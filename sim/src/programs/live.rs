@@ -147,8 +147,7 @@ impl Live {
 
     /// Sends the call of an HTTP request to an agent. Returns `None` if the agent is down.
     pub(super) fn ask(&mut self, host: u64, question: &lictor_api::Question) -> Option<CallId> {
-        let (call, extensions) = (question.call.clone(), question.extensions().clone());
-        self.cluster.is_running(host).then(|| self.cluster.call_extended(host, call, extensions))
+        self.cluster.is_running(host).then(|| self.cluster.call_with(host, question.call.clone()))
     }
 
     /// Sends a call to an agent. Returns `None` if the agent is down.

@@ -11,7 +11,7 @@ use lictor_core::api::txn::{self, KvOp, Verb};
 use lictor_core::api::{Consistency, Error, ReadOptions, Request, Response};
 use lictor_core::error::Busy;
 use lictor_core::id::{CallId, Index};
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
@@ -139,7 +139,7 @@ impl Crowd {
         let value = self.rng.u64().to_le_bytes().repeat(VALUE_BYTES / 8).into();
         ask(world, host, WRITER, kv::Request::Put { key: LARGE_KEY.into(), value, flags: 0, mode: PutMode::Set });
         if world.agent(host).is_some() && self.rng.one_in(2) {
-            world.feed(host, Incoming::Backlog(true));
+            world.feed(host, Input::Backlog(true));
             world.set_timer(self.rng.duration(Duration::ZERO, Duration::from_millis(50)), DRAINED);
         }
     }
@@ -210,7 +210,7 @@ impl Workload for Crowd {
             DRAINED => {
                 let running: Vec<usize> = world.agents().map(|(host, _)| host).collect();
                 for host in running {
-                    world.feed(host, Incoming::Backlog(false));
+                    world.feed(host, Input::Backlog(false));
                 }
             }
             WAVE | RUSH => {}

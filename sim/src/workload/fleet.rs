@@ -8,7 +8,7 @@ use lictor_core::api::health::{PASSING, SERF_CHECK_ID};
 use lictor_core::api::session::{self, NewSession};
 use lictor_core::check_run::CheckKind;
 use lictor_core::id::CallId;
-use lictor_core::io::{CheckResult, CheckRun, Incoming, Input};
+use lictor_core::io::{CheckResult, CheckRun, Input};
 use lictor_core::status::Inspection;
 use lictor_core::time::Duration;
 
@@ -101,7 +101,7 @@ fn inspect(world: &mut World, host: usize) {
     if target.runs_at(world.now()) == world.now() {
         let mut inspection = Inspection::default();
         inspection.time_of_day = target.time_of_day(world.now());
-        world.feed(host, Incoming::Inspection(Box::new(inspection)));
+        world.feed(host, Input::Inspection(Box::new(inspection)));
     }
 }
 

@@ -2,7 +2,7 @@
 //! command, and once a second the state of the certificates and the audit log.
 
 use lictor_core::config::Config;
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::status::{Inspection, Validity};
 use lictor_core::time::Duration;
@@ -152,7 +152,7 @@ impl Workload for Machines {
         // The production driver waits for each result, so inspections do not queue up for a stalled agent.
         if target.agent.is_some() && target.runs_at(world.now()) == world.now() {
             self.findings[host].time_of_day = time_of_day;
-            world.feed(host, Incoming::Inspection(Box::new(self.findings[host].clone())));
+            world.feed(host, Input::Inspection(Box::new(self.findings[host].clone())));
         }
         Ok(())
     }

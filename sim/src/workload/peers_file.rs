@@ -159,7 +159,7 @@ struct Rehearsals {
 impl Rehearsals {
     fn rehearse(&mut self, world: &World, host: usize) -> CheckOutcome {
         let (config, mut disk) = (&world.hosts[host].config, world.hosts[host].disk.durable());
-        let Ok(before) = recovery::recover_server(&mut disk, config.id) else { return Ok(()) };
+        let Ok(before) = recovery::recover(&mut disk, Some(config.id), usize::MAX) else { return Ok(()) };
         let Some(known) = before.configuration() else { return Ok(()) };
         let items = draw_items(&mut self.rng, known);
         let (text, is_valid) = draw_text(&mut self.rng, &items);
@@ -178,7 +178,7 @@ impl Rehearsals {
             "{}, with the raft configuration {known} (log lost: {has_lost_log}), read the peers.json entries {items:?}",
             name(host)
         );
-        let (recovered, members) = match (recovery::recover_server(&mut disk, config.id), expected) {
+        let (recovered, members) = match (recovery::recover(&mut disk, Some(config.id), usize::MAX), expected) {
             (Ok(recovered), Some(members)) => (recovered, members),
             (Err(Failure::Peers(_)), None) => {
                 self.counts.rejected += 1;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::api::{Call, ReadOptions, Request, agent, kv};
 use lictor_core::id::{CallId, Index, PeerId, Term};
-use lictor_core::io::{Input, JobOutcome, Notice, Outgoing, Output};
+use lictor_core::io::{Input, JobOutcome, Notice, Output};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Entry, Message, MessageKind, Payload, Position};
 use lictor_core::recovery::Recovered;
@@ -32,9 +32,8 @@ impl Victim {
     }
 
     fn feed(&mut self, now: Instant, input: Input) {
-        self.agent.handle(now, input.into());
-        while let Some(outgoing) = self.agent.poll() {
-            let Outgoing::Output(output) = outgoing else { continue };
+        self.agent.handle(now, input);
+        while let Some(output) = self.agent.poll() {
             let answer = match output {
                 Output::Persist(write) => Input::Persisted(write.seq),
                 Output::Job(job) => Input::JobDone { id: job.id, outcome: JobOutcome::Done },
@@ -49,7 +48,7 @@ impl Victim {
                 }
                 _ => continue,
             };
-            self.agent.handle(now, answer.into());
+            self.agent.handle(now, answer);
         }
     }
 }
@@ -87,10 +86,10 @@ fn corrupted_messages_do_not_cause_a_panic() {
     for seed in 0..30 {
         let (mut victim, mut rng) = (Victim::new(seed), Rng::seeded(seed));
         for (now, envelope) in &recorded {
-            victim.feed(*now, Input::Message(envelope.clone()));
+            victim.feed(*now, Input::Packet(envelope.clone().into()));
             for _ in 0..rng.below(3) {
                 if let Some(damaged) = damaged(envelope, &mut rng) {
-                    victim.feed(*now, Input::Message(damaged));
+                    victim.feed(*now, Input::Packet(damaged.into()));
                     read += 1;
                 }
             }
@@ -105,10 +104,10 @@ fn unexpected_messages_do_not_cause_a_panic() {
     let template = &recorded[0].1;
     let mut victim = Victim::new(1);
     for (number, (now, envelope)) in recorded.iter().enumerate() {
-        victim.feed(*now, Input::Message(envelope.clone()));
+        victim.feed(*now, Input::Packet(envelope.clone().into()));
         if number % 40 == 0 {
             for unexpected in value_of_each_variant::<Envelope>() {
-                victim.feed(*now, Input::Message(Envelope { body: unexpected.body, ..template.clone() }));
+                victim.feed(*now, Input::Packet(Envelope { body: unexpected.body, ..template.clone() }.into()));
             }
         }
     }
@@ -125,7 +124,7 @@ fn say(victim: &mut Victim, from: PeerId, body: Body) {
         knows: Protocol::default(),
         reads: Protocol::default(),
     };
-    victim.feed(Instant::ZERO, Input::Message(envelope));
+    victim.feed(Instant::ZERO, Input::Packet(envelope.into()));
 }
 
 #[test]
@@ -174,7 +173,7 @@ fn server_stays_reachable_after_a_message_from_its_former_address() {
     let tag = lictor_core::wire::cluster_tag("dc1");
     let former = ([10, 1, 0, u8::try_from(voter).unwrap()], 8300).into();
     let delayed = Envelope { from, to, address: former, cluster: tag, body: Body::LeaderQuery, knows, reads: knows };
-    cluster.input(candidate, Input::Message(delayed));
+    cluster.input(candidate, Input::Packet(delayed.into()));
     cluster.run(SECOND);
     cluster.record_messages();
     cluster.run(SECOND * 10);

@@ -6,12 +6,12 @@ use std::mem::{Discriminant, discriminant};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use lictor_core::io::{Incoming, Input};
+use lictor_core::io::Input;
 use lictor_sim::{CheckOutcome, Checker, Phase, Plan, Simulation, World};
 use lictor_tests::require_full_size;
 
 /// Where to look for the less common inputs: the kind, a scenario, and a text in the JSON of the promising plans.
-const SOURCES: [(&str, &str, &str); 21] = [
+const SOURCES: [(&str, &str, &str); 20] = [
     ("Backlog", "mixed", "\"crowd\""),
     ("Drain", "mixed", "\"graceful_restart\""),
     ("Discovered", "mixed", "\"discovers\":true"),
@@ -19,7 +19,6 @@ const SOURCES: [(&str, &str, &str); 21] = [
     ("Quota", "mixed", "\"memory_mib\""),
     ("ReconnectTimeout", "mixed", "\"reconnect_timeout_ms\":5000"),
     ("Backups", "backups", ""),
-    ("ExtendedCall", "backups", ""),
     ("CheckSettings", "checks", "\"default_timeout_ms\""),
     ("CheckDone", "checks", ""),
     ("Child", "exec", ""),
@@ -44,19 +43,17 @@ struct Recorder {
     wanted: &'static str,
     seen: Arc<Mutex<BTreeSet<String>>>,
     /// The variants of this run, so that each is formatted only once.
-    variants: Vec<(Discriminant<Incoming>, Option<Discriminant<Input>>)>,
+    variants: Vec<Discriminant<Input>>,
 }
 
 impl Checker for Recorder {
-    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Input]) -> CheckOutcome {
         let mut seen = self.seen.lock().expect("the lock is not poisoned");
-        for incoming in inputs {
-            let input = if let Incoming::Input(input) = incoming { Some(input) } else { None };
-            let variant = (discriminant(incoming), input.map(discriminant));
+        for input in inputs {
+            let variant = discriminant(input);
             if !self.variants.contains(&variant) {
                 self.variants.push(variant);
-                seen.insert(first_word(&format!("{incoming:?}")));
-                seen.extend(input.map(|input| first_word(&format!("{input:?}"))));
+                seen.insert(first_word(&format!("{input:?}")));
             }
         }
         if seen.contains(self.wanted) || world.phase() != Phase::Faults { Err("done".to_owned()) } else { Ok(()) }
@@ -67,7 +64,7 @@ fn first_word(text: &str) -> String {
     text.chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
-/// Returns the variants of `Input` and `Incoming` that the Rust files at `path` mention.
+/// Returns the variants of `Input` that the Rust files at `path` mention.
 fn kinds_in(path: &Path) -> BTreeSet<String> {
     if let Ok(entries) = fs::read_dir(path) {
         return entries.flat_map(|entry| kinds_in(&entry.expect("the folder is readable").path())).collect();
@@ -75,7 +72,7 @@ fn kinds_in(path: &Path) -> BTreeSet<String> {
     let source = fs::read_to_string(path).unwrap_or_default();
     let paths = source.split(|c: char| !c.is_ascii_alphanumeric() && c != ':');
     let variants = paths.filter_map(|path| {
-        let mut parts = path.split("::").skip_while(|part| !["Input", "Incoming"].contains(part));
+        let mut parts = path.split("::").skip_while(|part| *part != "Input");
         parts.nth(1).filter(|name| name.starts_with(char::is_uppercase))
     });
     variants.map(str::to_owned).collect()

@@ -10,7 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use lictor_core::id::PeerId;
 use lictor_core::rpc::Envelope;
-use lictor_core::wire::{self, Frame, HEADER_BYTES};
+use lictor_core::wire::{self, Content, HEADER_BYTES};
 use lictor_runtime::tls::rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
 use lictor_runtime::tls::rustls::{ServerConfig, crypto};
 use lictor_runtime::tls::{Files, Material, TlsAcceptor, TlsConnector, unverified};
@@ -139,8 +139,8 @@ async fn receive(mut stream: impl AsyncRead + Unpin, events: &UnboundedSender<Ev
         stream.read_exact(&mut header).await?;
         let mut body = vec![0; wire::body_length(&header).expect("a valid header")];
         stream.read_exact(&mut body).await?;
-        if let Frame::Envelope(envelope) = wire::decode_body(&header, &body).expect("a valid frame") {
-            let _ = events.send(Event::Message(Box::new(envelope)));
+        if let Content::Packet(packet) = wire::decode_content(&header, &body).expect("a valid frame") {
+            let _ = events.send(Event::Message(Box::new(packet.into_envelope())));
         }
     }
 }

@@ -303,6 +303,6 @@ impl StandIn {
         let (from, cluster) = (PeerId::numbered(u64::from(self.number) + 1), wire::cluster_tag("dc1"));
         let (knows, reads) = (Protocol::V10, Protocol::V11);
         let envelope = Envelope { from, to, address: self.address, cluster, body, knows, reads };
-        let _ = self.links[at].send(wire::encode_frame(&envelope).into());
+        let _ = self.links[at].send(wire::encode_packet(&envelope.into()).into());
     }
 }

@@ -13,7 +13,9 @@ pub(crate) async fn print(running: &Running) {
     for (name, count) in std::iter::once(("http.refused".to_owned(), running.http.refused())).chain(dns) {
         say(&format!("[{}][C] 'consul.{name}': Count: {count} Sum: {count}.000", go_time()));
     }
-    let Ok(Response::AgentInfo(info)) = running.handle().call(Call::new(Request::AgentInfo)).await else { return };
+    let Ok(Response::AgentInfo(info)) = running.handle().call(Call::new(Request::AgentInfo)).await.reply else {
+        return;
+    };
     let time = go_time();
     for (section, rows) in &info.stats {
         for (name, value) in rows {

@@ -118,7 +118,7 @@ async fn run(
 
 async fn join(plan: &Plan, agent: &Handle) -> Result<(), String> {
     for (addresses, wan) in plan.initial_joins() {
-        agent.call(Call::new(Request::Join { addresses, wan })).await.map_err(|error| error.to_string())?;
+        agent.call(Call::new(Request::Join { addresses, wan })).await.reply.map_err(|error| error.to_string())?;
     }
     Ok(())
 }

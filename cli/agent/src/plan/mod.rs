@@ -35,7 +35,7 @@ use addresses::{PeerAddresses, joinable, socket_permissions};
 use endpoints::Endpoints;
 use lictor_api::restrictions::Restrictions;
 use lictor_core::check_run::CheckSettings;
-use lictor_core::config::{AllowedNetworks, Config};
+use lictor_core::config::Config;
 use lictor_core::id::PeerId;
 use lictor_core::raft::Configuration;
 use lictor_core::registrations::check_definitions;
@@ -77,7 +77,6 @@ pub(crate) struct Plan {
     pub(crate) restrictions: Restrictions,
     /// The path at which the web UI is served besides `/ui/`. It begins and ends with a slash.
     pub(crate) ui_path: Option<String>,
-    pub(crate) networks: AllowedNetworks,
     /// The time after its failure at which the cluster removes this client agent.
     pub(crate) advertised_reconnect_timeout: Option<Duration>,
     pub(crate) checks: CheckSettings,
@@ -166,11 +165,11 @@ impl Plan {
         let node_id = config.node_id.as_deref().map(validate::node_id).transpose()?;
         let start_join = joinable(&config.start_join)?;
         let (limits, txn_body_bytes) = limits::plan(&config, node.role.server, &mut warnings)?;
-        let core = engine::config(&config, &endpoints.peers, settings, acl, limits)?;
+        let mut core = engine::config(&config, &endpoints.peers, settings, acl, limits)?;
         let protocol_error = validate::protocol(config.protocol, node.role.server).err();
         let definition_error = check_definitions(&core.local.definitions, &core.local).err();
         let audit = audit::Settings::of(&config, data_dir.as_deref(), &mut warnings)?;
-        let networks = gossip::allowed_networks(&config, &endpoints, &mut warnings)?;
+        core.networks = gossip::allowed_networks(&config, &endpoints, &mut warnings)?;
         let own_names = [node.name, host_name()];
         Ok(Self {
             server_port: node.role.server.then_some(config.server_port()? as u16),
@@ -192,7 +191,6 @@ impl Plan {
             allowed_hosts: config.http_allowed_hosts.iter().flatten().cloned().chain(own_names).collect(),
             restrictions: endpoints.restrictions,
             ui_path: ui::content_path(&config, &mut warnings),
-            networks,
             advertised_reconnect_timeout: gossip::advertised_timeout(&config, node.role.server, &mut warnings),
             checks: checks::settings(&config, &mut warnings)?,
             checks_use_agent_tls: config.enable_agent_tls_for_checks()?,

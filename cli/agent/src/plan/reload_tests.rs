@@ -22,13 +22,13 @@ struct Access {
 /// Returns `None` for an invalid configuration.
 fn access(config: &PartialConfig) -> Option<Access> {
     let plan = Plan::of(config.clone()).ok()?;
-    let Config { acl, exec, local, gossip, limits, .. } = &plan.core;
+    let Config { acl, exec, local, gossip, networks, limits, .. } = &plan.core;
     let encryption = &gossip.encryption;
     let guards = format!(
         "{:?}",
         (
             (&plan.http, &plan.https, &plan.dns.addresses, plan.unix_sockets, &plan.restrictions, &plan.allowed_hosts),
-            (plan.peer_addresses.gossip_bind, plan.server_port, plan.wan.as_ref().map(|wan| wan.bind), &plan.networks),
+            (plan.peer_addresses.gossip_bind, plan.server_port, plan.wan.as_ref().map(|wan| wan.bind), networks),
             (&acl.datacenter, acl.by_default, acl.when_down, acl.enforced, acl.ttl, &plan.audit),
             (encryption.key.is_some(), encryption.verify_incoming, plan.tls.issued_lifetime),
         )

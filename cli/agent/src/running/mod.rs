@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use lictor_client::{Client, HttpTransport};
+use lictor_core::api::Submission;
 use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::id::{Index, PeerId};
 use lictor_core::migration::keyring_file;
@@ -22,7 +23,7 @@ use lictor_http::{Connector, Hooks, Listener};
 use lictor_runtime::descriptors::http_connections;
 use lictor_runtime::dns;
 use lictor_runtime::guard::Guard;
-use lictor_runtime::{DataDir, ExtraOptions, GossipSockets, Handle, Options, Runtime, Storage, random_seed};
+use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime, Storage, random_seed};
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
@@ -145,15 +146,27 @@ impl Running {
         if let Some(limit) = memory_limit {
             memory_shares::fit(&mut config, limit);
         }
-        let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
-        let runtime =
-            Runtime::start_with(options, extra_options(plan, &certificates)).map_err(|error| error.to_string())?;
+        let options = Options {
+            config,
+            storage,
+            listener,
+            gossip,
+            wan,
+            tls,
+            connections_per_address,
+            seed,
+            guard,
+            reconnect_timeout: plan.advertised_reconnect_timeout,
+            checks: plan.checks,
+            check_tls: certificates.checks.clone(),
+        };
+        let runtime = Runtime::start(options).map_err(|error| error.to_string())?;
         runtime.handle().set_quota(plan.quota());
         // Cloning a handle for each request would update three shared counters instead of one.
         let handle = Arc::new(runtime.handle());
-        let call = move |call, extensions| {
+        let call = move |submission: Submission| {
             let handle = Arc::clone(&handle);
-            async move { handle.call_with(call, extensions).await }
+            async move { handle.call(submission).await }
         };
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
@@ -194,7 +207,7 @@ impl Running {
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
         let hooks = commands.with_hooks(hooks).with_memory_limit(memory_limit).with_ui_path(plan.ui_path.clone());
-        let http = lictor_http::Server::start_with(listeners, &http_options, hooks, call);
+        let http = lictor_http::Server::start(listeners, &http_options, hooks, call);
         http.connections().set_memory(&plan.quota());
         metrics.set_connections(http.connections());
         Ok(Self {
@@ -249,15 +262,6 @@ impl Running {
             audit.flush().await;
         }
     }
-}
-
-fn extra_options(plan: &Plan, certificates: &Certificates) -> ExtraOptions {
-    let mut extra = ExtraOptions::default();
-    extra.networks = plan.networks.clone();
-    extra.reconnect_timeout = plan.advertised_reconnect_timeout;
-    extra.checks = plan.checks;
-    extra.check_tls = certificates.checks.clone();
-    extra
 }
 
 fn start_inspector(
@@ -421,7 +425,7 @@ fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
             done.await.unwrap_or_else(|_| busy())
         }
     };
-    let hooks = Hooks::default().on_reload_with_report(reload);
+    let hooks = Hooks::default().on_reload(reload);
     match log {
         Some(log) => hooks.on_monitor(move |level| lines(&log, level)).on_json_line(json_line::converted),
         None => hooks,

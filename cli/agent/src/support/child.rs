@@ -31,7 +31,7 @@ mod tests {
 
     async fn ended(line: &str) -> String {
         let program = ["/bin/sh", "-c", line].map(str::to_owned);
-        let mut child = Child::start(&program, None, &[("MARK", "true".to_owned())], None).await.unwrap();
+        let mut child = Child::start(&program, None, None, &[("MARK", "true".to_owned())], None).await.unwrap();
         describe_status(child.ended().await.unwrap())
     }
 
@@ -52,7 +52,7 @@ mod tests {
             "exec 2>/dev/null; sh -c 'trap \"echo inner >> {path}; exit\" TERM; echo up >> {path}; while :; do sleep 0.01; done' & wait; wait"
         );
         let program = ["/bin/sh".to_owned(), "-c".to_owned(), format!("trap : TERM; {line}")];
-        let mut child = Child::start(&program, None, &[], None).await.unwrap();
+        let mut child = Child::start(&program, None, None, &[], None).await.unwrap();
         let read = || std::fs::read_to_string(file.path()).unwrap();
         while !read().contains("up") {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;

@@ -87,7 +87,7 @@ impl Handler {
         let (input, writer) = io::pipe()?;
         let index = [("CONSUL_INDEX", index.to_string())];
         let output = self.log.map(read_lines).transpose()?;
-        let child = Child::start_with_output(&self.program, Some(input.as_fd()), output, &index, guard).await?;
+        let child = Child::start(&self.program, Some(input.as_fd()), output, &index, guard).await?;
         Ok((child, writer))
     }
 }

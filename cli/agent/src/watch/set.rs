@@ -168,7 +168,7 @@ async fn post(request: &CheckKind, timeout: Duration, index: u64, json: String) 
         header.insert("X-Consul-Index".to_owned(), vec![index.to_string()]);
         *body = json;
     }
-    match lictor_runtime::run_once(request, timeout).await {
+    match lictor_runtime::run_once(request, timeout, lictor_runtime::CheckTls::default()).await {
         CheckResult::Answered { status: 200..300, .. } => Ok(()),
         CheckResult::Answered { status, reason, .. } => {
             Err(format!("the handler's URL responded with {status} {reason}"))

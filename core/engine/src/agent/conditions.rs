@@ -12,7 +12,7 @@ use crate::status::{Condition, Inspection, Kind, Level, advertises};
 const NAMED_NODES: usize = 3;
 
 impl Agent {
-    /// Returns this agent's problems as of the last [`Incoming::Inspection`](crate::io::Incoming::Inspection).
+    /// Returns this agent's problems as of the last [`Input::Inspection`](crate::io::Input::Inspection).
     #[must_use]
     pub fn conditions(&self) -> &[Condition] {
         &self.diagnosis.conditions

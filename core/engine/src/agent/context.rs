@@ -15,13 +15,13 @@ use crate::api::audit::Attribution;
 use crate::api::caveat::Caveat;
 use crate::api::history::Answer;
 use crate::api::kv::Key;
-use crate::api::{Error, Extensions, Reply};
+use crate::api::{Completion, Error, Reply};
 use crate::config::Config;
 use crate::disk::file::{FileName, FileOp, Job};
 use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
 use crate::id::{CallId, Index, PeerId};
 use crate::identity;
-use crate::io::{Notice, Outgoing, Output, PoolEvent};
+use crate::io::{Notice, Output, PoolEvent};
 use crate::peers::packet::{Header, Packet};
 use crate::peers::rpc::{Body, Envelope};
 use crate::peers::wire;
@@ -61,7 +61,7 @@ pub(super) struct Context {
     cluster: u32,
     /// The identity of this agent's cluster, as its packets carry it. `Membership` maintains this field.
     pub(super) header: Header,
-    outputs: VecDeque<Outgoing>,
+    outputs: VecDeque<Output>,
     actions: VecDeque<Action>,
     /// The newest protocol version that each live member can read. The map covers both the LAN and the WAN pool.
     pub(super) protocols: Arc<BTreeMap<PeerId, Protocol>>,
@@ -162,41 +162,34 @@ impl Context {
 
     /// Queues an output for the driver.
     pub(super) fn output(&mut self, output: Output) {
-        self.outputs.push_back(Outgoing::Output(output));
+        self.outputs.push_back(output);
     }
 
     /// Queues a warning for the operator.
     pub(super) fn warn(&mut self, event: identity::Event) {
-        self.outputs.push_back(Outgoing::Identity(event));
+        self.output(Output::Identity(event));
     }
 
     /// Queues the warning that the write at `index` has discarded the history of `prefix`.
     pub(super) fn warn_of_discarded_history(&mut self, prefix: Key, index: Index) {
-        self.outputs.push_back(Outgoing::HistoryDiscarded(prefix, index));
+        self.output(Output::HistoryDiscarded { prefix, index });
     }
 
-    /// Queues the reply to a client's call, after the data that travels beside it.
+    /// Queues the reply to a client's call.
     #[inline]
-    pub(super) fn reply_to_client(&mut self, id: CallId, mut reply: Reply, attribution: Option<Attribution>) {
+    pub(super) fn reply_to_client(&mut self, id: CallId, reply: Reply, attribution: Option<Attribution>) {
         // Between agents, protocol 11 encodes this warning as a reply of its own.
-        if let Some(ordinary) = Answer::write_response(&reply) {
-            reply = Ok(ordinary);
-            self.outputs.push_back(Outgoing::Extensions(id, Extensions::default().with_discarded_history()));
-        }
-
-        if let Some(extensions) = Caveat::resolve(&mut reply) {
-            self.outputs.push_back(Outgoing::Extensions(id, extensions));
-        }
-
-        if let Some(attribution) = attribution {
-            self.outputs.push_back(Outgoing::Attribution(id, attribution));
-        }
+        let mut completion = match Answer::write_response(&reply) {
+            Some(ordinary) => Completion { has_discarded_history: true, ..Ok(ordinary).into() },
+            None => Caveat::resolve(reply),
+        };
+        completion.attribution = attribution;
 
         if !self.config.acl.refuses_openly {
             // Clients of Consul 0.7 compare the whole error message, so omit the missing rule.
-            reply = reply.map_err(Error::without_cause);
+            completion.reply = completion.reply.map_err(Error::without_cause);
         }
-        self.output(Output::Reply { id, reply });
+        self.output(Output::Reply { id, completion });
     }
 
     /// Returns the position of the next output, for [`amend`](Self::amend).
@@ -206,21 +199,8 @@ impl Context {
 
     /// Changes the headers of the messages that were queued since `position`. Their receiver must support protocol 11.
     pub(super) fn amend(&mut self, position: usize, change: impl Fn(&mut Header)) {
-        for outgoing in self.outputs.range_mut(position..) {
-            let packet = |envelope: &mut Envelope| {
-                let body = std::mem::replace(&mut envelope.body, Body::Announce);
-                Box::new(Envelope { body, ..*envelope }.into())
-            };
-            match outgoing {
-                Outgoing::Output(Output::Message { to, envelope }) => {
-                    *outgoing = Outgoing::Packet(*to, packet(envelope));
-                }
-                Outgoing::Output(Output::MessageAbroad { to, datacenter, envelope }) => {
-                    *outgoing = Outgoing::RemotePacket(*to, std::mem::take(datacenter), packet(envelope));
-                }
-                _ => {}
-            }
-            if let Outgoing::Packet(_, packet) | Outgoing::RemotePacket(_, _, packet) = outgoing {
+        for output in self.outputs.range_mut(position..) {
+            if let Output::Packet { packet, .. } | Output::RemotePacket { packet, .. } = output {
                 change(packet.header.get_or_insert_default());
             }
         }
@@ -232,7 +212,7 @@ impl Context {
     }
 
     /// Returns the next output for the driver.
-    pub(super) fn poll_output(&mut self) -> Option<Outgoing> {
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
@@ -250,7 +230,7 @@ impl Context {
         self.transmit(to, address, reads, body, None);
     }
 
-    /// Sends a message, as a packet if the receiver checks the sender's identity. A log has an ID only if all of its servers
+    /// Sends a message, with a header if the receiver checks the sender's identity. A log has an ID only if all of its servers
     /// support packets. Replies need no check, because they name the request.
     pub(super) fn transmit(
         &mut self,
@@ -266,12 +246,8 @@ impl Context {
         };
         let Config { id: from, address: own, protocol: knows, .. } = *self.config;
         let envelope = Envelope { from, to, address: own, cluster: self.cluster, body, knows, reads };
-        if is_checked {
-            let header = Some(Box::new(Header { annotation, ..self.header.clone() }));
-            self.outputs.push_back(Outgoing::Packet(address, Box::new(Packet { envelope, header })));
-        } else {
-            self.output(Output::Message { to: address, envelope });
-        }
+        let header = is_checked.then(|| Box::new(Header { annotation, ..self.header.clone() }));
+        self.output(Output::Packet { to: address, packet: Packet { envelope, header } });
     }
 
     /// Sends a message to a server in another datacenter. The envelope carries this server's WAN address for the reply.
@@ -287,7 +263,7 @@ impl Context {
             knows: self.config.protocol,
             reads: self.reads(to),
         };
-        self.output(Output::MessageAbroad { to: address, datacenter, envelope });
+        self.output(Output::RemotePacket { to: address, datacenter, packet: envelope.into() });
     }
 
     /// Returns the origin of a message, or `None` if the message is misdirected or is not allowed to cross datacenters.
@@ -305,7 +281,7 @@ impl Context {
     pub(super) fn change_files(&mut self, purpose: Purpose, ops: Vec<FileOp>) {
         if !ops.is_empty() {
             let id = self.file_tasks.begin(purpose);
-            self.output(Output::Job(Job { id, ops }));
+            self.output(Output::Job(Job { id, ops, is_synced: true }));
         }
     }
 
@@ -385,8 +361,7 @@ impl Context {
         }
 
         let id = self.file_tasks.begin(Purpose::State(then));
-        self.outputs.push_back(Outgoing::Unsynced(id));
-        self.output(Output::Job(Job { id, ops }));
+        self.output(Output::Job(Job { id, ops, is_synced: false }));
     }
 }
 

@@ -217,11 +217,7 @@ impl Agent {
                 Some(Signal::OwnWrite(sender)) if sender.id == from || may_relay() => Some(Author::Agent(*sender)),
                 _ => None,
             };
-            self.admit(
-                caller,
-                forward.call,
-                Arrival { asked_in: term, write, is_report, author, service_update: None },
-            );
+            self.admit(caller, forward.call, Arrival { asked_in: term, write, is_report, author });
         }
     }
 

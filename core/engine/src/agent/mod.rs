@@ -18,7 +18,6 @@
 //!
 //! | file | subject |
 //! |---|---|
-//! | `compat.rs` | the methods for drivers that predate packets |
 //! | `mod.rs` | [`Agent::handle`], [`Agent::poll`] and [`Agent::poll_timeout`]; [`crate::io`] defines their contract |
 //! | `batch.rs` | the steps that close a batch |
 //! | `conditions.rs` | the problems that this agent advertises; `diagnosis/` has the monitors that find them |
@@ -41,7 +40,6 @@ mod admission;
 mod batch;
 mod cache;
 mod calls;
-mod compat;
 mod conditions;
 mod context;
 mod copies;
@@ -94,13 +92,12 @@ use services::Services;
 use storage::Storage;
 use uuid::Uuid;
 
-use crate::api::{Call, Error, Extensions, Request, agent};
-use crate::config::{AllowedNetworks, Config};
+use crate::api::Error;
+use crate::config::Config;
 use crate::gossip::Gossip;
 use crate::id::{CallId, PeerId, Term, WriteSeq};
-use crate::io::{Incoming, Input, Outgoing};
-use crate::peers::packet::Header;
-use crate::peers::rpc::{Body, Envelope};
+use crate::io::{Input, Output};
+use crate::peers::rpc::Body;
 use crate::raft::{InitialState, Raft, Status};
 use crate::rare::Odds;
 use crate::recovery::{Recovered, bootstrap};
@@ -180,22 +177,7 @@ impl Agent {
     /// Panics if the agent's gossip identity is invalid ([`Config::check`]), or if its keyring was not read by
     /// [`recover`](crate::recovery::recover).
     #[must_use]
-    pub fn start(config: Config, seed: u64, recovered: Recovered, now: Instant) -> Self {
-        Self::start_within(config, AllowedNetworks::default(), seed, recovered, now)
-    }
-
-    /// Starts an agent that gossips only with members in the given networks.
-    ///
-    /// # Panics
-    /// Panics like [`start`](Self::start).
-    #[must_use]
-    pub fn start_within(
-        mut config: Config,
-        networks: AllowedNetworks,
-        seed: u64,
-        mut recovered: Recovered,
-        now: Instant,
-    ) -> Self {
+    pub fn start(mut config: Config, seed: u64, mut recovered: Recovered, now: Instant) -> Self {
         if recovered.must_rejoin {
             // The server has lost its log, so it must get the log from its cluster instead of bootstrapping a new one.
             config.bootstrap = None;
@@ -289,7 +271,7 @@ impl Agent {
         agent.apply_committed();
         agent.access.restore(&mut agent.cx, &recovered.files);
         agent.calls.replica_lag.restore(&mut agent.cx, &recovered.files);
-        agent.membership.allow_networks(networks);
+        agent.membership.allow_networks(agent.cx.config.networks.clone());
         agent.membership.set_must_rejoin(recovered.must_rejoin);
         agent.membership.show_syncing(&mut agent.cx, agent.services.registrations.advertises_syncing());
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
@@ -311,77 +293,27 @@ impl Agent {
 
     /// Handles an input. Any resulting outputs are returned by [`poll`](Self::poll). If `now` is earlier
     /// than in a previous call, the previous time is used, so the agent's time never goes backwards.
-    pub fn handle(&mut self, now: Instant, incoming: Incoming) {
-        match incoming {
-            Incoming::Input(input) => self.dispatch(now, input, None),
-            Incoming::AuditedCall(id, call) => {
-                self.handle(now, Incoming::ExtendedCall(id, call, Extensions::default().audited()));
-            }
-            Incoming::ExtendedCall(id, call, extensions) => {
-                if extensions.is_audited() {
+    pub fn handle(&mut self, now: Instant, input: Input) {
+        let now = self.cx.now.max(now);
+        self.cx.now = now;
+        self.open_batch = true;
+        // Most inputs of a busy agent are client calls and forwarded calls. These inputs defer the timers, which then run
+        // once per batch instead of once per input.
+        self.timers_deferred = match &input {
+            Input::Call { .. } => true,
+            Input::Packet(packet) => matches!(packet.envelope.body, Body::Forward(_) | Body::ForwardReply { .. }),
+            _ => false,
+        };
+
+        match input {
+            Input::Call { id, call, is_audited } => {
+                if is_audited {
                     self.calls.audited.entry(Caller::Client(id)).or_default();
                 }
-                let is_registration = matches!(call.request, Request::Agent(agent::Request::RegisterService(_)));
-                let service_update = extensions.into_service_update().filter(|_| is_registration);
-                self.dispatch_call(now, id, *call, Arrival { service_update, ..Arrival::default() });
+                self.admit(Caller::Client(id), call, Arrival::default());
             }
-            Incoming::Inspection(inspection) => {
-                self.cx.now = self.cx.now.max(now);
-                self.handle_inspection(&inspection);
-                self.dispatch(now, Input::Timeout, None);
-            }
-            Incoming::Quota(settings) => {
-                self.cx.now = self.cx.now.max(now);
-                self.set_reply_budget(settings.memory());
-                self.configure_quota(settings);
-                self.dispatch(now, Input::Timeout, None);
-            }
-            Incoming::ReconnectTimeout(timeout) => {
-                self.cx.now = self.cx.now.max(now);
-                self.membership.advertise_reconnect_timeout(&self.cx, timeout);
-                self.dispatch(now, Input::Timeout, None);
-            }
-            Incoming::CheckSettings(settings) => {
-                self.services.registrations.set_check_settings(settings);
-                self.dispatch(now, Input::Timeout, None);
-            }
-            Incoming::Backlog(is_full) => {
-                self.calls.set_backlog(now, is_full);
-                self.dispatch(now, Input::Timeout, None);
-            }
-            Incoming::Drain => {
-                self.cx.now = self.cx.now.max(now);
-                self.begin_draining();
-                self.dispatch(now, Input::Timeout, None);
-            }
-            Incoming::Packet(packet) => self.dispatch(now, Input::Message(packet.envelope), packet.header.as_deref()),
-        }
-    }
-
-    /// Opens the batch for an input, and returns the agent's time.
-    ///
-    /// Most inputs of a busy agent are client calls and forwarded calls. These inputs defer the timers, which then run once
-    /// per batch instead of once per input.
-    fn begin_input(&mut self, now: Instant, defers_timers: bool) -> Instant {
-        self.cx.now = self.cx.now.max(now);
-        self.open_batch = true;
-        self.timers_deferred = defers_timers;
-        self.cx.now
-    }
-
-    fn dispatch_call(&mut self, now: Instant, id: CallId, call: Call, arrival: Arrival) {
-        self.begin_input(now, true);
-        self.admit(Caller::Client(id), call, arrival);
-        self.perform_actions();
-    }
-
-    fn dispatch(&mut self, now: Instant, input: Input, header: Option<&Header>) {
-        let is_forwarding = |envelope: &Envelope| matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. });
-        let now = self.begin_input(now, matches!(&input, Input::Message(envelope) if is_forwarding(envelope)));
-        match input {
-            Input::Call { id, call } => return self.dispatch_call(now, id, call, Arrival::default()),
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
-            Input::Message(envelope) => self.handle_message(envelope, header),
+            Input::Packet(packet) => self.handle_message(packet.envelope, packet.header.as_deref()),
             Input::Datagram { from, bytes } => self.membership.gossip.handle_datagram(now, from, &bytes),
             Input::Stream { from, bytes } => self.membership.gossip.handle_stream(now, from, &bytes),
             Input::Unreachable { to, reason } => self.membership.gossip.handle_unreachable(now, to, &reason),
@@ -406,6 +338,15 @@ impl Agent {
             Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),
             Input::Backups(report) => self.membership.show_backups(&self.cx, report),
             Input::ReadDone(outcome) => self.handle_task_done(outcome),
+            Input::Inspection(inspection) => self.handle_inspection(&inspection),
+            Input::Quota(settings) => {
+                self.set_reply_budget(settings.memory());
+                self.configure_quota(settings);
+            }
+            Input::ReconnectTimeout(timeout) => self.membership.advertise_reconnect_timeout(&self.cx, timeout),
+            Input::CheckSettings(settings) => self.services.registrations.set_check_settings(settings),
+            Input::Backlog(is_full) => self.calls.set_backlog(now, is_full),
+            Input::Drain => self.begin_draining(),
             Input::Timeout => {}
         }
         self.perform_actions();
@@ -445,7 +386,7 @@ impl Agent {
     /// Inputs are processed in batches, and the first call after an input finishes the current batch. This can create
     /// work for another batch. That work waits until the driver has polled all pending outputs, so the agent's state
     /// always matches the outputs being polled.
-    pub fn poll(&mut self) -> Option<Outgoing> {
+    pub fn poll(&mut self) -> Option<Output> {
         while !self.cx.has_outputs() && self.open_batch {
             if std::mem::take(&mut self.timers_deferred) {
                 self.handle_timeouts(self.cx.now);
@@ -582,13 +523,6 @@ impl Agent {
             Some(open) if open.may_have_written() => self.lost_contact(&open.call),
             _ => Error::ShuttingDown,
         }
-    }
-
-    /// An alias of [`shutdown_error`](Self::shutdown_error), kept for compatibility with released code.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn last_word(&self, id: CallId) -> Error {
-        self.shutdown_error(id)
     }
 
     /// Returns the LAN pool, for checkers and statistics.

@@ -203,7 +203,7 @@ fn oversized_or_unroutable_calls_are_rejected() {
     let id = lone.call(write(limit));
     assert_eq!(lone.reply(id), Some(Ok(Response::Done(true))));
     let elsewhere = Call { datacenter: Some("dc2".into()), ..Call::new(put("a", "1")) };
-    lone.input(Input::Call { id: CallId(99), call: elsewhere });
+    lone.input(Input::Call { id: CallId(99), call: elsewhere, is_audited: false });
     assert_eq!(lone.reply(CallId(99)), Some(Err(Error::NoPathToDatacenter)));
 }
 

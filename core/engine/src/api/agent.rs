@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::ServiceUpdate;
 use super::catalog::ServiceDetails;
 use crate::coordinate::Coordinate;
 use crate::time::Duration;
@@ -121,6 +122,8 @@ pub enum Request {
     /// Checks that the caller's token may obtain an [`auto_encrypt`](crate::auto_encrypt) certificate for the given
     /// node name. Not available over HTTP.
     AuthorizeCertificate(String),
+    /// Changes the tags, metadata or weights of a service, and leaves its checks alone.
+    UpdateService(Box<ServiceUpdate>),
 }
 
 /// The engine settings that a reload can change.

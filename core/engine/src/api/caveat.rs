@@ -1,13 +1,13 @@
 //! Caveats: the reasons why an answer may differ from what its request asked for.
 //!
-//! An agent keeps a call's caveat beside the ordinary reply. [`Response`] cannot gain a variant, so a finished reply
-//! carries its caveat in an [`Answer`], also between agents. A client never sees that wrapper: it gets the reply of its
-//! request, and the caveat in the [`Extensions`].
+//! An agent keeps a call's caveat beside the ordinary reply. A finished reply carries its caveat in an [`Answer`], which
+//! is also the encoding between agents. A client never sees that wrapper: it gets a [`Completion`] with the reply of its
+//! request.
 
 use std::sync::Arc;
 
 use super::cached::Answer;
-use super::{Error, Extensions, Reply, Response};
+use super::{Completion, Error, Reply, Response};
 
 /// A reason why an answer may differ from what its request asked for.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,16 +34,16 @@ impl Caveat {
         Some(*caveat)
     }
 
-    /// Turns a reply into the one for a caller that knows no caveats. Returns the extensions that report the caveat.
+    /// Converts a reply that may have a caveat into the form for a client.
     ///
     /// An uncertain empty result becomes an error, so that it never looks as if a service did not exist.
     #[inline]
-    pub(crate) fn resolve(reply: &mut Reply) -> Option<Extensions> {
-        Some(match Self::detach(reply)? {
-            Self::Unfiltered => Extensions::default().with_ignored_filter(),
-            Self::FailoverFailed(error) => {
-                Extensions::default().with_uncertain_result(std::mem::replace(reply, Err(error)).ok()?)
+    pub(crate) fn resolve(mut reply: Reply) -> Completion {
+        match Self::detach(&mut reply) {
+            Some(Self::FailoverFailed(error)) => {
+                Completion { uncertain_result: reply.ok().map(Box::new), ..Err(error).into() }
             }
-        })
+            Some(Self::Unfiltered) | None => reply.into(),
+        }
     }
 }

@@ -334,7 +334,7 @@ pub enum Answer {
     },
     /// The reply to a successful deletion or transaction that changed too many keys to record. The whole history of
     /// the affected prefixes was discarded. Only agents send this reply to each other. A client gets the ordinary
-    /// response, and [`Extensions::has_discarded_history`](super::Extensions::has_discarded_history) beside it.
+    /// response, and [`Completion::has_discarded_history`](super::Completion::has_discarded_history) is set.
     #[non_exhaustive]
     Discarded {
         /// The outcome, if the write was a transaction.

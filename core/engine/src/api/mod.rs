@@ -15,7 +15,6 @@ pub mod changes;
 pub mod coordinate;
 pub mod event;
 pub mod exec;
-mod extensions;
 pub mod filter;
 mod footprint;
 pub mod health;
@@ -46,7 +45,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) use footprint::footprint;
 pub(crate) use kind::{Kind, Source};
 
-pub use self::extensions::Extensions;
 pub use self::service_update::ServiceUpdate;
 pub use crate::error::{Error, EventFilter};
 use crate::id::{Index, SessionId};
@@ -72,6 +70,21 @@ impl Call {
     #[must_use]
     pub fn new(request: impl Into<Request>) -> Self {
         Self { datacenter: None, token: None, request: request.into() }
+    }
+}
+
+/// A call as a front end submits it to its agent.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Submission {
+    /// The call.
+    pub call: Call,
+    /// Whether the caller needs the call's [attribution](Completion::attribution).
+    pub is_audited: bool,
+}
+
+impl From<Call> for Submission {
+    fn from(call: Call) -> Self {
+        Self { call, is_audited: false }
     }
 }
 
@@ -298,6 +311,28 @@ impl<T> Read<T> {
 /// The result of a call.
 pub type Reply = Result<Response, Error>;
 
+/// Everything that an agent tells its own client about a finished call.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Completion {
+    /// The result of the call.
+    pub reply: Reply,
+    /// The token that the call was checked against. It is `None` unless the call was audited.
+    pub attribution: Option<audit::Attribution>,
+    /// Whether a successful write changed too many keys to record, so that the affected prefixes have lost their whole
+    /// history.
+    pub has_discarded_history: bool,
+    /// The empty result of a prepared query that has failed only because a failover datacenter did not answer. The HTTP
+    /// API sends this result with a warning, instead of the error.
+    pub uncertain_result: Option<Box<Response>>,
+}
+
+impl From<Reply> for Completion {
+    #[inline]
+    fn from(reply: Reply) -> Self {
+        Self { reply, attribution: None, has_discarded_history: false, uncertain_result: None }
+    }
+}
+
 /// The result of a successful call. Each variant names the requests that produce it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Response {
@@ -437,14 +472,6 @@ impl Response {
         }
     }
 
-    /// An alias of [`is_from_other_datacenter`](Self::is_from_other_datacenter), kept for compatibility with released
-    /// versions.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_of_another(&self, asked: Option<&str>, own: &str) -> bool {
-        self.is_from_other_datacenter(asked, own)
-    }
-
     /// Returns a mutable reference to a read's metadata, so that callers can reset it before comparing results.
     pub fn meta_mut(&mut self) -> Option<&mut ReadMeta> {
         match self {
@@ -527,12 +554,6 @@ impl Response {
             }
             _ => {}
         }
-    }
-
-    /// An alias of [`use_wan_addresses`](Self::use_wan_addresses), kept for compatibility with released versions.
-    #[doc(hidden)]
-    pub fn use_outer_addresses(&mut self) {
-        self.use_wan_addresses();
     }
 
     /// Returns whether the response is too large to serialize on a thread that also serves other requests.

@@ -2,20 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::agent::{Request, ServiceDefinition};
+use super::agent::ServiceDefinition;
 use super::catalog::ServiceDetails;
-use super::footprint;
 use crate::error::Error;
 
-/// A partial registration of an existing service. The default value changes nothing.
-///
-/// [`Request`] cannot gain a variant, so an update travels in the [`Extensions`](super::Extensions) of the call that
-/// [`request`](Self::request) returns.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
+/// A partial registration of an existing service. A field with its default value changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceUpdate {
+    /// The service's ID.
+    pub id: String,
     /// The tags that replace all current tags, before any are removed or added.
     pub tags: Option<Vec<String>>,
     /// The tags to append, unless the service has them already.
@@ -35,19 +32,6 @@ pub struct ServiceUpdate {
 }
 
 impl ServiceUpdate {
-    /// Returns the request that an update of the service `id` accompanies. It is a registration without a name, so it
-    /// fails if a driver drops the update.
-    #[must_use]
-    pub fn request(id: impl Into<String>) -> Request {
-        Request::RegisterService(Box::new(ServiceDefinition { id: id.into(), ..ServiceDefinition::default() }))
-    }
-
-    /// Returns the estimated memory of the update in bytes.
-    #[must_use]
-    pub fn memory_size(&self) -> usize {
-        footprint(self)
-    }
-
     /// Returns whether the update says anything about tags.
     pub(crate) const fn concerns_tags(&self) -> bool {
         self.tags.is_some() || !self.add_tags.is_empty() || !self.remove_tags.is_empty()

@@ -19,7 +19,7 @@ pub(crate) const DEFAULT_VALUE_BYTES: usize = 512 << 10;
 pub const WARNING_PERCENT: u64 = 80;
 
 /// An agent's inputs to the quota and to its memory budgets. The driver passes them with
-/// [`Incoming::Quota`](crate::io::Incoming::Quota).
+/// [`Input::Quota`](crate::io::Input::Quota).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {

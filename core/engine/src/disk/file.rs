@@ -21,8 +21,7 @@ pub struct Write {
 ///
 /// Tasks can be large and must not delay the log. For example, a snapshot is written as one task per chunk while log
 /// writes continue. The driver runs tasks sequentially in the order of their IDs. It reports a task as done only when
-/// the task's changes would survive a power loss, unless the agent has marked the task as
-/// [unsynced](crate::io::Outgoing::Unsynced).
+/// the task's changes would survive a power loss, unless the task is [unsynced](Self::is_synced).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
     /// The ID of the task, which increases by one with each task.
@@ -32,6 +31,9 @@ pub struct Job {
     /// In a synced task, the renames and removals of state files should become durable in this order. Otherwise, a power
     /// loss during a registration can leave a service without its checks.
     pub ops: Vec<FileOp>,
+    /// Whether the changes must survive a power loss. If not, the driver may omit all syncs, including those of renames.
+    /// The task is then done once its changes would survive the death of the process.
+    pub is_synced: bool,
 }
 
 /// The result of a [`Job`]. Any disk error other than a full disk terminates the process.

@@ -9,7 +9,7 @@ use crate::peers::rpc::{Body, Envelope};
 use crate::protocol::Protocol;
 use crate::raft::Annotation;
 
-/// A message together with the data that protocol 11 adds to it. A driver routes a packet like its envelope, and
+/// A message between agents, with an optional header. A driver routes a packet like its envelope, and
 /// transports it with [`encode_packet`](crate::wire::encode_packet) and [`decode_content`](crate::wire::decode_content).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Packet {
@@ -69,6 +69,12 @@ impl Packet {
         &self.envelope
     }
 
+    /// Returns the message, without the header.
+    #[must_use]
+    pub fn into_envelope(self) -> Envelope {
+        self.envelope
+    }
+
     /// Returns whether other packets should overtake this one on a busy connection. Such packets should stay in order
     /// among themselves, or the agent takes delayed chunks of a large reply for lost ones.
     #[must_use]
@@ -91,7 +97,7 @@ impl Packet {
     }
 }
 
-/// Wraps a plain message. Its encoding stays the same.
+/// Creates a packet without a header.
 impl From<Envelope> for Packet {
     fn from(envelope: Envelope) -> Self {
         Self { envelope, header: None }

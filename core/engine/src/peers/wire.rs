@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 0–3 | the letters `LCTR` |
 //! | 4–5 | the [protocol](crate::protocol) version of the body, little endian |
-//! | 6 | the type of the body: 0 for an [`Envelope`], 1 for a gossip packet, 2 for a [`Packet`] |
+//! | 6 | the type of the body: 0 for a [`Packet`] without a header, 1 for a gossip packet, 2 for a `Packet` with a header |
 //! | 7 | the newest version that the sender supports, or 0 for the base version |
 //! | 8–11 | the length of the body, little endian |
 //! | 12–15 | the CRC-32C of the body, little endian |
@@ -33,17 +33,6 @@ const MAGIC: [u8; 4] = *b"LCTR";
 /// The content of a frame.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a frame is destructured as soon as it is decoded")]
-pub enum Frame {
-    /// A message between agents.
-    Envelope(Envelope),
-    /// A gossip packet, which has its own encoding.
-    Gossip(Bytes),
-}
-
-/// The content of a frame of any protocol version.
-#[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a frame is destructured as soon as it is decoded")]
-#[non_exhaustive]
 pub enum Content {
     /// A message between agents.
     Packet(Packet),
@@ -96,34 +85,13 @@ pub fn cluster_tag(datacenter: &str) -> u32 {
     crc32c::crc32c(datacenter.as_bytes())
 }
 
-/// Encodes a message as a frame. Uses the oldest protocol version that can represent the whole message.
+/// Encodes a packet as a frame. Uses the oldest protocol version that can represent the header and the whole message.
 ///
 /// A reply is downgraded to the receiver's version if the downgrade only omits fields. Any other message keeps the
 /// version that it needs, so an older receiver rejects the message instead of misinterpreting it.
 #[must_use]
-pub fn encode_frame(envelope: &Envelope) -> Bytes {
-    let write = |mut bytes: Vec<u8>, version| {
-        bytes.clear();
-        bytes.resize(HEADER_BYTES, 0);
-        let mut out = Writer::new(bytes, version);
-        envelope.write(&mut out);
-        out.finish()
-    };
-    let base = Protocol::default();
-    let Written { bytes, lacks, is_broken } = write(Vec::with_capacity(256), base);
-    let is_whole = |version| !is_broken || !write(Vec::new(), version).is_broken;
-    let reads = envelope.reads;
-    match lacks.map(|needed| if needed > reads && envelope.body.is_reply() && is_whole(reads) { reads } else { needed })
-    {
-        None => seal(bytes, ENVELOPE, base, envelope.knows),
-        Some(needed) => seal(write(bytes, needed).bytes, ENVELOPE, needed, envelope.knows),
-    }
-}
-
-/// Encodes a packet as a frame. Chooses the version like [`encode_frame`], but never one older than its header needs.
-#[must_use]
 pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
-    let Some(header) = header else { return encode_frame(envelope) };
+    let Some(header) = header else { return encode_envelope(envelope) };
     // The envelope follows the chunk, and would otherwise double the buffer.
     let chunk_bytes = if let Some(Signal::Chunk(chunk)) = &header.signal { chunk.bytes.len() } else { 0 };
     let write = |version| {
@@ -142,6 +110,26 @@ pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
             seal(write(needed).bytes, PACKET, needed, envelope.knows)
         }
         _ => seal(bytes, PACKET, header.needed(), envelope.knows),
+    }
+}
+
+/// Encodes a packet that has no header.
+fn encode_envelope(envelope: &Envelope) -> Bytes {
+    let write = |mut bytes: Vec<u8>, version| {
+        bytes.clear();
+        bytes.resize(HEADER_BYTES, 0);
+        let mut out = Writer::new(bytes, version);
+        envelope.write(&mut out);
+        out.finish()
+    };
+    let base = Protocol::default();
+    let Written { bytes, lacks, is_broken } = write(Vec::with_capacity(256), base);
+    let is_whole = |version| !is_broken || !write(Vec::new(), version).is_broken;
+    let reads = envelope.reads;
+    match lacks.map(|needed| if needed > reads && envelope.body.is_reply() && is_whole(reads) { reads } else { needed })
+    {
+        None => seal(bytes, ENVELOPE, base, envelope.knows),
+        Some(needed) => seal(write(bytes, needed).bytes, ENVELOPE, needed, envelope.knows),
     }
 }
 
@@ -188,18 +176,6 @@ pub fn body_length(header: &[u8; HEADER_BYTES]) -> Result<usize, Malformed> {
 
 fn version_of(header: &[u8; HEADER_BYTES]) -> Protocol {
     Protocol(u16::from_le_bytes([header[4], header[5]]))
-}
-
-/// Decodes the body of a frame for an agent that was created with [`Agent::new`](crate::agent::Agent::new).
-///
-/// # Errors
-/// Fails like [`decode_content`], and also if the frame needs a [`Packet`].
-pub fn decode_body(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Frame, Malformed> {
-    match decode_content(header, body)? {
-        Content::Packet(Packet { envelope, header: None }) => Ok(Frame::Envelope(envelope)),
-        Content::Packet(_) => Err(Malformed::Version(version_of(header).0)),
-        Content::Gossip(bytes) => Ok(Frame::Gossip(bytes)),
-    }
 }
 
 /// Decodes the body of a frame.

@@ -111,7 +111,7 @@ pub struct Recovered {
     /// The part of the log that follows the snapshot. Any repairs that the log needs are included in
     /// [`repairs`](Self::repairs).
     pub log: wal::Recovered,
-    /// The newest complete snapshot. [`recover_server_within`] may have applied later entries to it.
+    /// The newest complete snapshot. [`recover`] may have applied later entries to it.
     pub snapshot: Option<Snapshot>,
     /// The snapshots that remain on disk, newest first, with their sizes in bytes. The first one is the source
     /// of [`snapshot`](Self::snapshot). The others were not validated and may be corrupt.
@@ -148,24 +148,6 @@ impl Recovered {
     /// Returns whether raft has stored nothing.
     pub(crate) fn is_empty(&self) -> bool {
         self.log.hard_state.term.0 == 0 && self.log.entries.is_empty() && self.snapshot.is_none()
-    }
-
-    /// Checks that [`Agent::new`](crate::agent::Agent::new) can start an agent from this state.
-    ///
-    /// # Errors
-    /// Fails like [`check_config`](Self::check_config), and also if a server's data needs protocol 11 or later.
-    pub fn check(&self, config: &Config) -> Result<(), String> {
-        self.check_config(config).and_then(|()| self.check_without_packets(config))
-    }
-
-    pub(crate) fn check_without_packets(&self, config: &Config) -> Result<(), String> {
-        match self.protocol() {
-            needed if config.server && needed > Protocol::V10 => Err(format!(
-                "this server's data needs protocol {needed}, but `Agent::new` supports only protocol 10: use \
-                 `Agent::start`, `Agent::handle` and `Agent::poll`"
-            )),
-            _ => Ok(()),
-        }
     }
 
     /// Checks that a server can take part in its cluster, given `config` and the recovered state.
@@ -275,33 +257,17 @@ fn last_configuration<'a>(entries: impl DoubleEndedIterator<Item = &'a Entry>) -
 
 /// Reads a server's files and decides how to repair them.
 ///
+/// `id` is the server that will start from the result, or `None` for an inspection. If [`PEERS`] lists that server as the
+/// only voter, a log that has lost its most recent entries is accepted. The server then continues with the remaining ones.
+///
+/// Keeps only about `log_bytes` of committed entries in memory, normally [`LOG_BYTES`]. Applies the earlier entries to
+/// [`Recovered::snapshot`], which is then newer than any snapshot on disk.
+///
 /// # Errors
 /// Fails if a file cannot be read or the data cannot be trusted. The caller must not change any file in that case.
-pub fn recover<F: Files>(files: &mut F) -> Result<Recovered, Failure<F::Error>> {
-    recover_from(files, None, usize::MAX)
-}
-
-/// Recovers the server `id` like [`recover`], with one difference. If [`PEERS`] lists this server as the only voter, a
-/// log that has lost its most recent entries is accepted. The server then continues with the entries that remain.
-///
-/// # Errors
-/// Fails in the same cases as [`recover`].
-pub fn recover_server<F: Files>(files: &mut F, id: PeerId) -> Result<Recovered, Failure<F::Error>> {
-    recover_server_within(files, id, usize::MAX)
-}
-
-/// Recovers a server like [`recover_server`], but keeps only about `log_bytes` of committed entries in memory, normally
-/// [`LOG_BYTES`]. Applies the earlier entries to [`Recovered::snapshot`], which is then newer than any snapshot on disk.
-///
-/// # Errors
-/// Fails in the same cases as [`recover`].
-pub fn recover_server_within<F: Files>(
-    files: &mut F,
-    id: PeerId,
-    log_bytes: usize,
-) -> Result<Recovered, Failure<F::Error>> {
-    let mut files = RestoredFiles::if_wanted(files, Some(id)).map_err(Failure::Files)?;
-    let mut recovered = recover_from(&mut files, Some(id), log_bytes)?;
+pub fn recover<F: Files>(files: &mut F, id: Option<PeerId>, log_bytes: usize) -> Result<Recovered, Failure<F::Error>> {
+    let mut files = RestoredFiles::if_wanted(files, id).map_err(Failure::Files)?;
+    let mut recovered = recover_from(&mut files, id, log_bytes)?;
     recovered.repairs.splice(0..0, files.renames());
     Ok(recovered)
 }

@@ -46,7 +46,7 @@ impl Disk {
     }
 
     fn restart(&mut self) -> Result<Recovered, Failure<Infallible>> {
-        let recovered = recover(&mut self.0)?;
+        let recovered = recover(&mut self.0, None, usize::MAX)?;
         self.apply(&recovered.repairs);
         Ok(recovered)
     }
@@ -228,8 +228,8 @@ fn operator_can_continue_from_the_remainder_of_the_log() {
     // Case 1: the server refused to start, and still has its old ID.
     let mut refused = disk.clone();
     write_peers_json(&mut refused, old);
-    assert!(recover_server(&mut refused.0, new).is_err(), "peers.json names another server");
-    let recovered = recover_server(&mut refused.0, old).expect("the operator's override allows recovery");
+    assert!(recover(&mut refused.0, Some(new), usize::MAX).is_err(), "peers.json names another server");
+    let recovered = recover(&mut refused.0, Some(old), usize::MAX).expect("the operator's override allows recovery");
     assert_eq!((recovered.log.last(), recovered.forced.unwrap().voters().collect()), (last, vec![old]));
 
     // Case 2: the server set its log aside and has a new ID. The repairs may be interrupted at any point.
@@ -238,7 +238,7 @@ fn operator_can_continue_from_the_remainder_of_the_log() {
         let mut disk = disk.clone();
         let repairs = set_log_aside(&mut disk.0).unwrap().repairs;
         disk.apply(&repairs[..first]);
-        if recover(&mut disk.0).is_err() {
+        if recover(&mut disk.0, None, usize::MAX).is_err() {
             let repairs = set_log_aside(&mut disk.0).unwrap().repairs;
             disk.apply(&repairs);
         }
@@ -248,9 +248,9 @@ fn operator_can_continue_from_the_remainder_of_the_log() {
         // The agent preallocates a segment for a new log.
         disk.0.insert(segment_name(1), vec![0; 4096]);
         write_peers_json(&mut disk, new);
-        let repairs = recover_server(&mut disk.0, new).unwrap().repairs;
+        let repairs = recover(&mut disk.0, Some(new), usize::MAX).unwrap().repairs;
         disk.apply(&repairs[..second.min(repairs.len())]);
-        let recovered = recover_server(&mut disk.0, new).unwrap();
+        let recovered = recover(&mut disk.0, Some(new), usize::MAX).unwrap();
         assert_eq!(recovered.log.last(), last);
         assert!(recovered.log.hard_state.term > Term(1000), "recovery skips terms that other leaders may have used");
         assert_eq!(recovered.forced.unwrap().voters().collect::<Vec<_>>(), [new]);
@@ -265,14 +265,14 @@ fn server_without_a_log_ignores_peers_json() {
     let repairs = set_log_aside(&mut disk.0).unwrap().repairs;
     disk.apply(&repairs);
     write_peers_json(&mut disk, PeerId::numbered(2));
-    let recovered = recover_server(&mut disk.0, PeerId::numbered(9)).unwrap();
+    let recovered = recover(&mut disk.0, Some(PeerId::numbered(9)), usize::MAX).unwrap();
     assert!(recovered.forced.is_none() && recovered.must_rejoin, "a server without a log must rejoin");
     assert!(recovered.warnings[0].contains("has lost its log"), "{:?}", recovered.warnings);
     disk.apply(&recovered.repairs);
     assert!(!disk.0.contains_key(PEERS));
     // A bare address cannot be resolved, because the IDs of the old members were lost with the log.
     disk.0.insert(PEERS.to_owned(), br#"["10.1.0.1:8300"]"#.to_vec());
-    let refusal = recover_server(&mut disk.0, PeerId::numbered(9)).unwrap_err().to_string();
+    let refusal = recover(&mut disk.0, Some(PeerId::numbered(9)), usize::MAX).unwrap_err().to_string();
     assert!(refusal.contains("use the format with IDs"), "{refusal}");
 }
 

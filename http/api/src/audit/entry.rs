@@ -216,7 +216,11 @@ impl Entry {
     /// Records the call that the request was translated into.
     pub fn note_call(&mut self, call: &Call) {
         let request = call.request.unwrapped();
-        self.operation = variants(request);
+        self.operation = match request {
+            // An update is a partial registration, and a search for the changes of a service should find both.
+            Request::Agent(agent::Request::UpdateService(_)) => "agent.register_service".to_owned(),
+            _ => variants(request),
+        };
         self.datacenter.clone_from(&call.datacenter);
         self.is_write = is_write(request);
         self.is_local = matches!(request, Request::Agent(_));

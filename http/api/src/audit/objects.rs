@@ -213,6 +213,7 @@ fn of_agent(request: &agent::Request) -> Vec<Object> {
             addresses.iter().map(|address| Object::new("address", &*redact(address, &[]))).collect()
         }
         Agent::RegisterService(it) | Agent::ReplaceService(it) => named([("service", id_or_name(&it.id, &it.name))]),
+        Agent::UpdateService(update) => named([("service", &update.id)]),
         Agent::DeregisterService { id } => named([("service", id)]),
         Agent::ServiceMaintenance { id, enable, .. } => named([("service", id), maintenance(*enable)]),
         Agent::NodeMaintenance { enable, .. } => named([maintenance(*enable)]),

@@ -7,7 +7,7 @@ use lictor_core::api::changes::Selection;
 use lictor_core::api::history::Scope;
 use lictor_core::api::txn::{KvOp, Verb};
 use lictor_core::api::{
-    Extensions, Request, acl, agent, catalog, event, exec, health, history, kv, operator, prepared, session, status,
+    Request, acl, agent, catalog, event, exec, health, history, kv, operator, prepared, session, status,
 };
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::{CommandSpec, EVENT, JobPath, named_event, named_prefix};
@@ -90,8 +90,8 @@ impl Restrictions {
 
     /// Checks a parsed API request whose URL is not blocked. Requests that Consul also has are judged by their URL
     /// alone, as in Consul.
-    pub(crate) fn check_objects(&self, request: &Request, extensions: &Extensions) -> Result<(), Refusal> {
-        if extensions.service_update().is_some() {
+    pub(crate) fn check_objects(&self, request: &Request) -> Result<(), Refusal> {
+        if matches!(request, Request::Agent(agent::Request::UpdateService(_))) {
             return refuse_if(self.blocks_name("agent/service/register", b""));
         }
         let is_extension = matches!(

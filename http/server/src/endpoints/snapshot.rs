@@ -117,7 +117,7 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
     let client = Arc::clone(exchange.client);
     let file = spool(exchange.body, exchange.announced, limits).await?;
     // A half-closed connection is indistinguishable from a client that has given up, so both abort the restore.
-    let call = Backend::new(move |next, extensions| match next.request {
+    let call = Backend::new(move |next| match next.call.request {
         api::Request::Snapshot(Request::Restore { step: Step::Piece { .. } | Step::Finish { .. }, .. })
             if client.has_closed() =>
         {
@@ -125,7 +125,7 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
                 "the snapshot was not restored, because the client closed the connection".to_owned(),
             )))
         }
-        _ => call.call_with(next, extensions),
+        _ => call.submit(next),
     });
     Ok(restore_file(file, limits, RestoreOptions { generation, is_forced }, template, &call).await)
 }

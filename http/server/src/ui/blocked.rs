@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use lictor_api::restrictions::{BLOCKED, Restrictions};
-use lictor_core::api::{Error, Request, Response, kv};
+use lictor_core::api::{Completion, Error, Request, Response, kv};
 
 use crate::backend::{self, Backend};
 
@@ -16,14 +16,15 @@ pub(super) fn restrict(call: &Backend, restrictions: &Restrictions) -> Backend {
         return call;
     }
     let restrictions = Arc::new(restrictions.clone());
-    Backend::new(move |next, extensions| match &next.request {
-        request if !restrictions.blocks_request(request) => call.call_with(next, extensions),
+    Backend::new(move |next| match &next.call.request {
+        request if !restrictions.blocks_request(request) => call.submit(next),
         Request::Kv(kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. })
             if !restrictions.blocks_key(prefix) =>
         {
             let restrictions = Arc::clone(&restrictions);
-            Box::pin(call.call_with(next, extensions).map(move |(reply, extensions)| {
-                (reply.map(|response| without_blocked_keys(&restrictions, response)), extensions)
+            Box::pin(call.submit(next).map(move |completion| Completion {
+                reply: completion.reply.map(|response| without_blocked_keys(&restrictions, response)),
+                ..completion
             }))
         }
         _ => backend::immediate(Err(refusal())),

@@ -20,8 +20,8 @@ use lictor_core::api::kv::{Entries, Entry, Key};
 use lictor_core::api::operator::{Autopilot, Health, RaftServer};
 use lictor_core::api::session::Session;
 use lictor_core::api::{
-    Call, Consistency, Error, Extensions, LONG, ReadOptions, Request, Response, acl, agent, catalog, health, kv,
-    operator, prepared, session, status,
+    Call, Consistency, Error, LONG, ReadOptions, Request, Response, acl, agent, catalog, health, kv, operator,
+    prepared, session, status,
 };
 use lictor_core::id::Index;
 use tokio::time::{sleep, timeout};
@@ -78,21 +78,28 @@ impl Visitor<'_> {
 
     /// Makes a call on behalf of a form. The call has no timeout, and is not watched for live updates.
     pub(super) async fn send(&self, request: Request) -> Result<Response, Failure> {
-        self.send_with_extensions(request).await.map(|(response, _)| response)
+        self.ui.call.call(self.call(request)).await.map_err(form_failure)
     }
 
-    /// Makes a call like [`send`](Self::send), and also returns the extensions of its reply.
-    pub(super) async fn send_with_extensions(&self, request: Request) -> Result<(Response, Extensions), Failure> {
-        match self.ui.call.call_with(self.call(request), Extensions::default()).await {
-            (Ok(response), extensions) => Ok((response, extensions)),
-            (Err(Error::Lacks { rule, .. }), _) => Err(Failure::Denied(Some(rule))),
-            (Err(error), _) => Err(error.into()),
-        }
+    /// Deletes all keys below `prefix`. Returns whether the deletion has discarded their history.
+    pub(super) async fn delete_tree(&self, prefix: kv::Key) -> Result<bool, Failure> {
+        let call = self.call(kv::Request::DeleteTree { prefix }.into());
+        let completion = self.ui.call.submit(call.into()).await;
+        completion.reply.map_err(form_failure)?;
+        Ok(completion.has_discarded_history)
     }
 
     /// Sends a write. Returns whether it was applied.
     pub(super) async fn write(&self, request: Request) -> Result<bool, Failure> {
         Ok(self.send(request).await? == Response::Done(true))
+    }
+}
+
+/// Converts the error of a form's call. A denial names the missing rule.
+fn form_failure(error: Error) -> Failure {
+    match error {
+        Error::Lacks { rule, .. } => Failure::Denied(Some(rule)),
+        error => error.into(),
     }
 }
 

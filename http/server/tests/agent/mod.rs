@@ -238,7 +238,7 @@ async fn reload_calls_the_host_process_hook() {
     let counted = count.clone();
     let hooks = Hooks::default().on_reload(move || {
         let nth = counted.fetch_add(1, Ordering::SeqCst);
-        ready(if nth == 0 { Ok(()) } else { Err("a.json: no such key".to_owned()) })
+        ready(if nth == 0 { Ok(Vec::new()) } else { Err("a.json: no such key".to_owned()) })
     });
     let server = Server::start_hooked(&Options::default(), hooks, recorder().1);
     let mut client = server.client();

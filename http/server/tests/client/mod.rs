@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use lictor_core::api::{Call, Reply};
+use futures_util::FutureExt as _;
+use lictor_core::api::{Call, Completion, Reply, Submission};
 use lictor_http::{Hooks, Options};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -41,6 +42,7 @@ impl Server {
     {
         let listener = lictor_http::listen(([127, 0, 0, 1], 0).into()).unwrap();
         let address = listener.local_addr().unwrap();
+        let call = move |submission: Submission| call(submission.call).map(Completion::from);
         Self { address, server: lictor_http::Server::start(vec![listener], options, hooks, call) }
     }
 

@@ -40,7 +40,7 @@ use uuid::Uuid;
 
 use super::{Error, Meta};
 pub use exported_tokens::export_warnings;
-pub use write::{write, write_for};
+pub use write::write;
 
 /// The first bytes of the state in a Consul archive: a MessagePack map with the single key `LastIndex`.
 const BEGINNING: &[u8] = b"\x81\xa9LastIndex";

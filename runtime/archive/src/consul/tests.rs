@@ -110,7 +110,7 @@ fn contents() -> Contents {
 
 fn archive(contents: &Contents) -> Vec<u8> {
     let mut archive = Vec::new();
-    write(contents, Term(3), &std::env::temp_dir(), &mut archive).unwrap();
+    write(contents, Term(3), "", &std::env::temp_dir(), &mut archive).unwrap();
     archive
 }
 
@@ -379,7 +379,7 @@ fn export_replaces_legacy_tokens_and_names_what_consul_cannot_express() {
     assert!(exported_tokens::records(&contents, "dc1").iter().all(|(kind, _)| *kind != records::TOKEN_V1));
 
     let mut written = Vec::new();
-    write_for(&contents, Term(3), "dc1", &std::env::temp_dir(), &mut written).unwrap();
+    write(&contents, Term(3), "dc1", &std::env::temp_dir(), &mut written).unwrap();
     let read = read_back(&written).unwrap().0;
     assert!(read.tokens.iter().all(|token| token.kind == Kind::Client && token.rules.is_empty()));
     let store = read.into_store().unwrap();

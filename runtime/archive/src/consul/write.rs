@@ -116,24 +116,12 @@ fn write_raw(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
 
 /// Writes an archive that Consul can restore. The state is buffered in a temporary file in `directory`.
 ///
-/// # Errors
-/// Fails on an I/O error in the temporary file or in `out`.
-pub fn write(contents: &Contents, term: Term, directory: &Path, out: impl Write) -> io::Result<()> {
-    write_for(contents, term, "", directory, out)
-}
-
-/// Writes an archive like [`write()`], and also stores `datacenter` in each node record for compatibility with Consul.
+/// Each node record stores `datacenter`, as in Consul.
 /// [`export_warnings`](super::export_warnings) names the tokens that Consul cannot express.
 ///
 /// # Errors
 /// Fails on an I/O error in the temporary file or in `out`.
-pub fn write_for(
-    contents: &Contents,
-    term: Term,
-    datacenter: &str,
-    directory: &Path,
-    out: impl Write,
-) -> io::Result<()> {
+pub fn write(contents: &Contents, term: Term, datacenter: &str, directory: &Path, out: impl Write) -> io::Result<()> {
     let mut file = tempfile::tempfile_in(directory)?;
     let mut buffered = BufWriter::new(&mut file);
     write_records(contents, datacenter, &mut buffered)?;

@@ -107,7 +107,7 @@ impl Replica {
         let (_, &Forward { id, origin, .. }) = pending.expect("a request should be pending");
         let body = Body::ForwardReply { id, origin, outcome: ForwardOutcome::Reply(reply) };
         self.cluster.sent.clear();
-        self.cluster.feed(SECONDARY, Input::Message(Envelope { body, ..self.template.clone() }));
+        self.cluster.feed(SECONDARY, Input::Packet(Envelope { body, ..self.template.clone() }.into()));
     }
 
     /// Checks the status, whose error must contain `cause`. Returns that error and the new replication events.

@@ -82,8 +82,7 @@ pub(super) fn open_calls(rng: &mut Rng) -> CheckOutcome {
         same!("shutdown/unfinished", agent.has_unfinished(), !writes.is_empty(), "whether writes are unfinished");
         for (ids, error) in [(&writes, Error::LeaderUnreachable), (&blocked, Error::ShuttingDown)] {
             for id in ids {
-                let errors = [agent.shutdown_error(*id), agent.last_word(*id)];
-                same!("shutdown/error", errors, [error.clone(), error.clone()], "the error of an open call");
+                same!("shutdown/error", agent.shutdown_error(*id), error.clone(), "the error of an open call");
             }
         }
     }

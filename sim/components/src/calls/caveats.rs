@@ -1,9 +1,7 @@
 //! Checks the replies that have a caveat: a failed failover, and a filter that an old server ignores.
 
 use lictor_core::api::filter::Criteria;
-use lictor_core::api::{
-    Call, Error, Extensions, ReadOptions, Reply, Request, Response, cached, catalog, prepared, refined,
-};
+use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, cached, catalog, prepared, refined};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 
@@ -11,10 +9,10 @@ use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::registration;
 use crate::harness::{CheckOutcome, RngExt as _};
 
-fn ask(cluster: &mut Cluster, host: usize, call: Call) -> Result<(Reply, Extensions), String> {
+fn ask(cluster: &mut Cluster, host: usize, call: Call) -> Result<(Reply, Option<Box<Response>>), String> {
     let id = cluster.send(host, call);
     let reply = cluster.wait(id)?.1;
-    Ok((reply, cluster.extensions.remove(&id).unwrap_or_default()))
+    Ok((reply, cluster.uncertain_results.remove(&id)))
 }
 
 fn maybe_cached(request: impl Into<Request>, is_cached: bool) -> Request {
@@ -46,15 +44,15 @@ pub(super) fn failed_failover(rng: &mut Rng) -> CheckOutcome {
         Call::new(maybe_cached(execute, is_cached))
     };
 
-    let (reply, extensions) = ask(&mut cluster, 1, execute(false))?;
-    let is_certain = matches!(reply, Ok(Response::Executed(_))) && extensions.is_empty();
-    require!(is_certain, "caveat/only-if-uncertain", "with all datacenters, the query gave {reply:?}, {extensions:?}");
+    let (reply, uncertain) = ask(&mut cluster, 1, execute(false))?;
+    let is_certain = matches!(reply, Ok(Response::Executed(_))) && uncertain.is_none();
+    require!(is_certain, "caveat/only-if-uncertain", "with all datacenters, the query gave {reply:?}, {uncertain:?}");
 
     cluster.cut_off = Some(2);
     for (host, is_cached) in [(0, false), (0, true), (1, false), (1, true)] {
-        let (reply, extensions) = ask(&mut cluster, host, execute(is_cached))?;
+        let (reply, uncertain) = ask(&mut cluster, host, execute(is_cached))?;
         same!("caveat/failover", reply, Err(Error::DatacenterUnreachable("dc2".to_owned())), "the reply at {host}");
-        let result = match extensions.uncertain_result().and_then(|response| unwrapped(response, is_cached)) {
+        let result = match uncertain.as_deref().and_then(|response| unwrapped(response, is_cached)) {
             Some(Response::Executed(read)) => {
                 Some((&*read.value.service, read.value.instances.len(), read.value.failovers))
             }
@@ -66,11 +64,10 @@ pub(super) fn failed_failover(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a filtered list of services never fails during an upgrade, and has a caveat only if its server is old.
+/// Checks that a filtered list of services never fails during an upgrade.
 pub(super) fn services_filter(rng: &mut Rng) -> CheckOutcome {
-    let servers =
-        [(9, "0.6.0", true), (11, "0.4.0", true), (11, "0.5.0", false), (11, "0.10.1", false), (12, "", false)];
-    let (protocol, version, has_caveat) = *rng.pick(&servers);
+    let servers = [(9, "0.6.0"), (11, "0.4.0"), (11, "0.5.0"), (11, "0.10.1"), (12, "")];
+    let (protocol, version) = *rng.pick(&servers);
     // The client agent and the server that relays to the other datacenter are new, or else the only local server is old.
     let old = *rng.pick(&[0, 2]);
     let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
@@ -88,7 +85,7 @@ pub(super) fn services_filter(rng: &mut Rng) -> CheckOutcome {
     for is_cached in [false, true, true] {
         let request = maybe_cached(refined::Request::new(request.clone()).with_filter(criteria.clone()), is_cached);
         let call = Call { datacenter: (old == 2).then(|| "dc2".to_owned()), token: None, request };
-        let (reply, extensions) = ask(&mut cluster, 1, call)?;
+        let (reply, _) = ask(&mut cluster, 1, call)?;
         let Some(Response::ServiceNames(names)) = reply.as_ref().ok().and_then(|it| unwrapped(it, is_cached)) else {
             return Err(format!("the list of services gave {reply:?}"));
         };
@@ -96,9 +93,6 @@ pub(super) fn services_filter(rng: &mut Rng) -> CheckOutcome {
         // This build applies every filter that it receives, whichever version it claims.
         let expected = if protocol < 10 { &["consul", "web"][..] } else { &["web"] };
         same!("caveat/filter", names.value.keys().collect::<Vec<_>>(), expected, "the services in protocol {protocol}");
-        same!("caveat/filter", extensions.has_ignored_filter(), has_caveat, "the caveat of version {version:?}");
     }
-    let plain = ask(&mut cluster, 1, Call::new(request))?.1;
-    require!(plain.is_empty(), "caveat/only-if-uncertain", "an unfiltered list has {plain:?}");
     Ok(())
 }

@@ -273,7 +273,7 @@ pub(super) fn duplicates(rng: &mut Rng) -> CheckOutcome {
             if let Body::Forward(forward) = &mut envelope.body {
                 forward.id = CallId(1_000 + id);
             }
-            Input::Message(envelope)
+            Input::Packet(envelope.into())
         };
         let (mut ids, mut count) = (ids.peekable(), 0);
         while ids.peek().is_some() {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use lictor_core::api::{Call, agent, keyring, operator};
 use lictor_core::id::{CallId, Term};
-use lictor_core::io::{Incoming, Input, Notice, Outgoing, Output};
+use lictor_core::io::{Input, Notice, Output};
 use lictor_core::raft::{Configuration, Entry, Message, MessageKind, Payload};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward};
@@ -24,16 +24,15 @@ enum Reaction {
 }
 
 /// Passes a batch of inputs to an agent, and returns its reactions. No output is delivered.
-fn react(cluster: &mut Cluster, host: usize, inputs: Vec<impl Into<Incoming>>) -> Vec<Reaction> {
+fn react(cluster: &mut Cluster, host: usize, inputs: Vec<impl Into<Input>>) -> Vec<Reaction> {
     let sent = |to, body| match body {
         Body::Raft(Message { kind: MessageKind::PreVoteReply { .. }, .. }) => Some(Reaction::PreVoteReply(to)),
         Body::Raft(_) => None,
         body => Some(Reaction::Sent(to, Box::new(body))),
     };
-    let reaction = |outgoing| match outgoing {
-        Outgoing::Output(Output::Notice(Notice::Dropped { reason, .. })) => Some(Reaction::Dropped(reason)),
-        Outgoing::Output(Output::Message { to, envelope }) => sent(to, envelope.body),
-        Outgoing::Packet(to, packet) => sent(to, packet.envelope().body.clone()),
+    let reaction = |output| match output {
+        Output::Notice(Notice::Dropped { reason, .. }) => Some(Reaction::Dropped(reason)),
+        Output::Packet { to, packet } => sent(to, packet.into_envelope().body),
         _ => None,
     };
     run_batch(&mut cluster.agents[host], cluster.now, inputs).into_iter().filter_map(reaction).collect()
@@ -157,7 +156,7 @@ pub(crate) fn keyring_resends(rng: &mut Rng) -> CheckOutcome {
     let change = Call::new(keyring::Request::Install("invalid".to_owned()));
     let (count, mut replies) = (rng.between(64, 67), Vec::new());
     for id in 1..=count {
-        let reply = react(cluster, 0, vec![Input::Message(envelope(5, 0, forward(id, change.clone())))]).pop();
+        let reply = react(cluster, 0, vec![Input::Packet(envelope(5, 0, forward(id, change.clone())).into())]).pop();
         same!("forward/deduplicated", reply.is_some(), true, "whether keyring change {id} has a reply");
         replies.push((id, reply));
     }

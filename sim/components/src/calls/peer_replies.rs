@@ -10,7 +10,7 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
 use lictor_core::time::Duration;
-use lictor_core::wire::{self, Frame};
+use lictor_core::wire::{self, Content};
 
 use crate::harness::CheckOutcome;
 use crate::harness::cluster::{Cluster, Shape, millis};
@@ -71,9 +71,9 @@ fn check_encoding(rng: &mut Rng, template: &Envelope) -> CheckOutcome {
             (signed.clone(), signed, 7),
             (leader.clone(), leader, 7),
         ] {
-            let frame = wire::encode_frame(&Envelope { body: body(sent), reads, ..*template });
-            let decoded = match frame.split_first_chunk().map(|(header, rest)| wire::decode_body(header, rest)) {
-                Some(Ok(Frame::Envelope(envelope))) => Some((u16::from(frame[4]), envelope.body)),
+            let frame = wire::encode_packet(&Envelope { body: body(sent), reads, ..*template }.into());
+            let decoded = match frame.split_first_chunk().map(|(header, rest)| wire::decode_content(header, rest)) {
+                Some(Ok(Content::Packet(packet))) => Some((u16::from(frame[4]), packet.into_envelope().body)),
                 _ => None,
             };
             same!("frames/versions", decoded, Some((version, body(received))), "a reply for version {reads}");

@@ -4,7 +4,7 @@ use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
 use lictor_core::api::storage::Settings;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record, Verb};
 use lictor_core::api::{Call, ReadOptions, Request, Response, catalog, kv, session};
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::status::{Inspection, Kind, Level};
 
@@ -18,7 +18,7 @@ pub(super) fn configure(cluster: &mut Cluster, host: usize, memory_limit: Option
     let mut settings = Settings::default();
     settings.memory_limit = memory_limit;
     settings.quota = quota;
-    cluster.feed(host, Incoming::Quota(settings));
+    cluster.feed(host, Input::Quota(settings));
 }
 
 fn start(rng: &mut Rng, shape: Shape) -> Result<Cluster, String> {
@@ -68,7 +68,7 @@ fn check_result(status: &str, output_bytes: usize) -> Request {
 
 pub(super) fn conditions(cluster: &mut Cluster) -> Vec<(Level, Kind)> {
     let leader = cluster.leader();
-    cluster.feed(leader, Incoming::Inspection(Box::<Inspection>::default()));
+    cluster.feed(leader, Input::Inspection(Box::<Inspection>::default()));
     cluster.agents[leader].conditions().iter().map(|it| (it.level, it.kind)).collect()
 }
 

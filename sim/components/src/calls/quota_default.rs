@@ -5,7 +5,7 @@ use lictor_core::api::snapshot::{self, Step};
 use lictor_core::api::storage::{Settings, default_quota};
 use lictor_core::api::{Call, Error, agent, kv, operator};
 use lictor_core::id::Index;
-use lictor_core::io::Incoming;
+use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::status::{Inspection, Kind, Level};
@@ -61,7 +61,7 @@ pub(super) fn small_server(rng: &mut Rng) -> CheckOutcome {
     (0..3).for_each(|host| configure(&mut cluster, host, if host == small { SMALL } else { LARGE }, None));
     cluster.run(millis(3_000));
     let warnings = |cluster: &mut Cluster, host: usize| -> Vec<String> {
-        cluster.feed(host, Incoming::Inspection(Box::<Inspection>::default()));
+        cluster.feed(host, Input::Inspection(Box::<Inspection>::default()));
         cluster.agents[host].conditions().iter().map(|it| it.describe("", Duration::ZERO)).collect()
     };
     let leader = cluster.leader();
@@ -202,7 +202,7 @@ pub(super) fn soft_limits(rng: &mut Rng) -> CheckOutcome {
         let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
             config.protocol = if config.name == "n3" { founded_in } else { Protocol::NEWEST };
         })?;
-        (0..2).for_each(|host| cluster.feed(host, Incoming::Quota(settings)));
+        (0..2).for_each(|host| cluster.feed(host, Input::Quota(settings)));
         cluster.run(millis(2_000));
         cluster.send(2, Call::new(agent::Request::Leave));
         cluster.run(millis(20_000));

@@ -41,7 +41,7 @@ impl LostCall {
         let mut envelope = self.envelope.clone();
         (envelope.from, envelope.to, envelope.address) = (peer(self.server), peer(self.host), address(self.server));
         envelope.body = Body::ForwardReply { id: self.forward.id, origin: self.forward.origin, outcome };
-        cluster.feed(self.host, Input::Message(envelope));
+        cluster.feed(self.host, Input::Packet(envelope.into()));
     }
 
     fn reject(&self, cluster: &mut Cluster) {

@@ -52,7 +52,7 @@ pub(super) fn statistics(rng: &mut Rng) -> CheckOutcome {
         for _ in 0..dropped {
             let mut envelope = misdirected.clone();
             (envelope.from, envelope.to) = *rng.pick(&[(peer(host), peer(host)), (peer(8), peer(9))]);
-            cluster.feed(host, Input::Message(envelope));
+            cluster.feed(host, Input::Packet(envelope.into()));
         }
         let raft = cluster.agents[host].raft();
         let (index, term) = (cluster.agents[host].store().index().to_string(), raft.status().term.to_string());

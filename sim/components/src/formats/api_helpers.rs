@@ -70,9 +70,9 @@ pub(super) fn responses(rng: &mut Rng) -> CheckOutcome {
     same!("api/selection", selection.key_names().collect::<Vec<_>>(), ["a/", "b"], "the selected keys");
     same!("api/selection", selection.services(), ["web"], "the selected services");
     let mut response = cluster.must(0, changes::Request::new(selection, None, Consistency::Stale))?;
-    let found = [None, Some("dc1"), Some("dc2")].map(|asked| response.is_of_another(asked, "dc1"));
+    let found = [None, Some("dc1"), Some("dc2")].map(|asked| response.is_from_other_datacenter(asked, "dc1"));
     same!("api/wan-addresses", found, [false, false, true], "whether a response is remote");
-    response.use_outer_addresses();
+    response.use_wan_addresses();
     let Response::Changes(read) = response else {
         return Err("the response to a change stream request has the wrong type: expected a list of changes".to_owned());
     };

@@ -6,7 +6,7 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::store::Command;
-use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
+use lictor_core::wire::{self, Content, HEADER_BYTES, Malformed};
 use serde_json::Value;
 
 use crate::harness::{CheckOutcome, RngExt as _};
@@ -39,15 +39,15 @@ fn parse(files: &[&'static str]) -> Vec<(&'static str, Vec<u8>)> {
     lines.filter_map(|line| line.rsplit_once(' ')).map(|(name, hex)| (name, bytes(hex))).collect()
 }
 
-fn decode(frame: &[u8]) -> Result<Frame, Malformed> {
+fn decode(frame: &[u8]) -> Result<Content, Malformed> {
     let (header, body) = frame.split_first_chunk::<HEADER_BYTES>().ok_or(Malformed::Magic)?;
-    wire::decode_body(header, body.get(..wire::body_length(header)?).ok_or(Malformed::Body)?)
+    wire::decode_content(header, body.get(..wire::body_length(header)?).ok_or(Malformed::Body)?)
 }
 
 /// Decodes a frame, and re-encodes its message in the newest protocol version.
 fn recode(frame: &[u8]) -> Result<Vec<u8>, Malformed> {
-    let Frame::Envelope(envelope) = decode(frame)? else { return Err(Malformed::Body) };
-    Ok(wire::encode_frame(&Envelope { reads: Protocol::NEWEST, ..envelope }).to_vec())
+    let Content::Packet(packet) = decode(frame)? else { return Err(Malformed::Body) };
+    Ok(wire::encode_packet(&Envelope { reads: Protocol::NEWEST, ..packet.into_envelope() }.into()).to_vec())
 }
 
 /// Builds a valid frame around `body`. Copies the first eight bytes from `header`, and computes the length and checksum
@@ -112,16 +112,17 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
 /// Checks the encoding of a message for random protocol versions of the sender and the receiver. Only a reply may be
 /// downgraded to the receiver's older version.
 fn check_versions(rng: &mut Rng, name: &str, sample: &[u8]) -> CheckOutcome {
-    let Ok(Frame::Envelope(envelope)) = decode(sample) else {
+    let Ok(Content::Packet(packet)) = decode(sample) else {
         return Err(violation!("frames/round-trip", "cannot decode {name}"));
     };
     let [knows, reads] = [(); 2].map(|()| rng.between(7, 10) as u8);
-    let is_reply = matches!(envelope.body, Body::ForwardReply { .. });
-    let frame =
-        wire::encode_frame(&Envelope { knows: Protocol(knows.into()), reads: Protocol(reads.into()), ..envelope });
+    let is_reply = matches!(packet.envelope().body, Body::ForwardReply { .. });
+    let frame = wire::encode_packet(
+        &Envelope { knows: Protocol(knows.into()), reads: Protocol(reads.into()), ..packet.into_envelope() }.into(),
+    );
     let is_downgraded = is_reply && reads < sample[4] && frame[4] == reads;
     require!(
-        matches!(decode(&frame), Ok(Frame::Envelope(read)) if read.knows.0 == u16::from(knows))
+        matches!(decode(&frame), Ok(Content::Packet(read)) if read.envelope().knows.0 == u16::from(knows))
             && frame[7] == if knows == 7 { 0 } else { knows }
             && (is_downgraded || frame[..7] == sample[..7] && frame[8..] == sample[8..]),
         "frames/versions",
@@ -133,7 +134,7 @@ fn check_versions(rng: &mut Rng, name: &str, sample: &[u8]) -> CheckOutcome {
 fn check_gossip(packet: &[u8]) -> CheckOutcome {
     let frame = wire::gossip_frame(packet);
     require!(
-        frame == seal(b"LCTR\x07\0\x01\0", packet) && decode(&frame) == Ok(Frame::Gossip(packet.to_vec().into())),
+        frame == seal(b"LCTR\x07\0\x01\0", packet) && decode(&frame) == Ok(Content::Gossip(packet.to_vec().into())),
         "frames/round-trip",
         "the gossip packet {packet:?} is encoded as {frame:?}"
     );

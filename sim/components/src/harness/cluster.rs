@@ -12,12 +12,12 @@ use std::ops::{Deref, DerefMut, Index, IndexMut};
 
 use lictor_core::agent::{Agent, Operation};
 use lictor_core::api::rate_limit::RateLimits;
-use lictor_core::api::{Call, Extensions, Reply, Request, Response, agent};
+use lictor_core::api::{Call, Reply, Request, Response, agent};
 use lictor_core::config::{Config, Gossip, Wan};
 use lictor_core::gossip::message::Message;
 use lictor_core::gossip::{Key, Received, Transmit};
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::{Fetch, Incoming, Input, JobOutcome, Notice, Outgoing, Output, Packet};
+use lictor_core::io::{Fetch, Input, JobOutcome, Notice, Output, Packet};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
@@ -46,8 +46,8 @@ pub(crate) const fn millis(count: u64) -> Duration {
 pub(crate) fn run_batch(
     agent: &mut Agent,
     now: Instant,
-    inputs: impl IntoIterator<Item = impl Into<Incoming>>,
-) -> Vec<Outgoing> {
+    inputs: impl IntoIterator<Item = impl Into<Input>>,
+) -> Vec<Output> {
     for input in inputs {
         agent.handle(now, input.into());
     }
@@ -195,11 +195,11 @@ pub(crate) struct Cluster {
     pub(crate) notices: Vec<(Instant, usize, Notice)>,
     /// The last raft packet of each server. Its header identifies the server's log.
     raft_packets: BTreeMap<usize, Packet>,
-    inputs: VecDeque<(usize, Incoming)>,
+    inputs: VecDeque<(usize, Input)>,
     held: Vec<(usize, Input)>,
     pub(crate) replies: BTreeMap<CallId, (Instant, Reply)>,
-    /// The extensions of the replies that have some.
-    pub(crate) extensions: BTreeMap<CallId, Extensions>,
+    /// The empty results that accompany the errors of prepared queries.
+    pub(crate) uncertain_results: BTreeMap<CallId, Box<Response>>,
     last_call: CallId,
 }
 
@@ -316,7 +316,8 @@ impl Cluster {
     /// Sends calls in one batch, and returns the ID of the last call.
     pub(crate) fn send_batch(&mut self, host: usize, calls: impl IntoIterator<Item = Call>) -> CallId {
         let numbered = calls.into_iter().zip(self.last_call.0 + 1..);
-        let inputs: Vec<Input> = numbered.map(|(call, id)| Input::Call { id: CallId(id), call }).collect();
+        let inputs: Vec<Input> =
+            numbered.map(|(call, id)| Input::Call { id: CallId(id), call, is_audited: false }).collect();
         self.last_call.0 += inputs.len() as u64;
         self.feed_batch(host, inputs);
         self.last_call
@@ -397,16 +398,16 @@ impl Cluster {
     pub(crate) fn release(&mut self) {
         self.is_holding = false;
         self.slow_disk = None;
-        self.inputs.extend(self.held.drain(..).map(|(host, input)| (host, input.into())));
+        self.inputs.extend(self.held.drain(..));
         self.settle();
     }
 
-    pub(crate) fn feed(&mut self, host: usize, input: impl Into<Incoming>) {
+    pub(crate) fn feed(&mut self, host: usize, input: impl Into<Input>) {
         self.feed_batch(host, [input]);
     }
 
     /// Passes several inputs to an agent in one batch.
-    pub(crate) fn feed_batch(&mut self, host: usize, inputs: impl IntoIterator<Item = impl Into<Incoming>>) {
+    pub(crate) fn feed_batch(&mut self, host: usize, inputs: impl IntoIterator<Item = impl Into<Input>>) {
         self.step(host, inputs);
         self.settle();
     }
@@ -451,23 +452,20 @@ impl Cluster {
     }
 
     /// Runs one batch of an agent, and performs its outputs.
-    fn step(&mut self, host: usize, inputs: impl IntoIterator<Item = impl Into<Incoming>>) {
-        for outgoing in run_batch(&mut self.agents[host], self.now, inputs) {
-            match outgoing {
-                Outgoing::Output(output) => self.perform(host, output),
-                Outgoing::Packet(to, packet) => self.send_message(host, host_at(to), *packet),
-                Outgoing::RemotePacket(to, _, packet) => self.send_remote_message(host, to, *packet),
-                Outgoing::Extensions(id, extensions) => drop(self.extensions.insert(id, extensions)),
-                _ => {}
-            }
+    fn step(&mut self, host: usize, inputs: impl IntoIterator<Item = impl Into<Input>>) {
+        for output in run_batch(&mut self.agents[host], self.now, inputs) {
+            self.perform(host, output);
         }
     }
 
     fn perform(&mut self, host: usize, output: Output) {
         match output {
-            Output::Reply { id, reply } => drop(self.replies.insert(id, (self.now, reply))),
-            Output::Message { to, envelope } => self.send_message(host, host_at(to), envelope.into()),
-            Output::MessageAbroad { to, envelope, .. } => self.send_remote_message(host, to, envelope.into()),
+            Output::Reply { id, completion } => {
+                self.replies.insert(id, (self.now, completion.reply));
+                self.uncertain_results.extend(completion.uncertain_result.map(|result| (id, result)));
+            }
+            Output::Packet { to, packet } => self.send_message(host, host_at(to), packet),
+            Output::RemotePacket { to, packet, .. } => self.send_remote_message(host, to, packet),
             Output::Datagram { to, bytes } => self.send_gossip(host, false, Transmit::Datagram { to, bytes }),
             Output::Stream { to, bytes } => self.send_gossip(host, false, Transmit::Stream { to, bytes }),
             Output::Wan(transmit) => self.send_gossip(host, true, transmit),
@@ -501,7 +499,7 @@ impl Cluster {
         }
     }
 
-    fn enqueue(&mut self, host: usize, input: impl Into<Incoming>) {
+    fn enqueue(&mut self, host: usize, input: impl Into<Input>) {
         self.inputs.push_back((host, input.into()));
     }
 

@@ -62,7 +62,8 @@ impl MockServer {
     pub(crate) fn reply(&mut self, call: &Forward, reply: Reply) {
         let body = Body::ForwardReply { id: call.id, origin: call.origin, outcome: ForwardOutcome::Reply(reply) };
         let cluster = wire::cluster_tag(&self.cluster.agents[self.server].view().config().datacenter);
-        self.cluster.feed(self.host, Input::Message(Envelope { cluster, ..envelope(self.server, self.host, body) }));
+        self.cluster
+            .feed(self.host, Input::Packet(Envelope { cluster, ..envelope(self.server, self.host, body) }.into()));
     }
 
     /// Returns the reply that a client has received, if any.

@@ -3,7 +3,7 @@
 use lictor_core::api::{Call, Response};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, Index, Round, Term};
-use lictor_core::io::{Outgoing, Packet};
+use lictor_core::io::{Output, Packet};
 use lictor_core::raft::{Entry, Message, MessageKind, Payload, Position};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Forward, ForwardOutcome};
@@ -65,8 +65,8 @@ pub(super) fn raft_messages(rng: &mut Rng) -> CheckOutcome {
         let has_followed = cluster.agents[host].raft().status().term == term;
         same!(RULE, has_followed, is_accepted, "whether the server follows the term of {sender:?}");
 
-        let announcement = |outgoing: &Outgoing| match outgoing {
-            Outgoing::Packet(_, it) if it.envelope().body == Body::Announce => Some(Header::from_packet(it)),
+        let announcement = |output: &Output| match output {
+            Output::Packet { packet: it, .. } if it.envelope().body == Body::Announce => Some(Header::from_packet(it)),
             _ => None,
         };
         let announced: Vec<_> = outputs.iter().filter_map(announcement).collect();

@@ -50,13 +50,13 @@ impl Directory {
 
     /// Requires that recovery succeeds.
     pub(super) fn recover(&mut self) -> Result<Recovered, String> {
-        let result = recovery::recover_server(self, OWNER);
+        let result = recovery::recover(self, Some(OWNER), usize::MAX);
         result.map_err(|why| violation!("recovery/accepts-intact-data", "recovery failed: {why}"))
     }
 
     /// Requires that recovery fails with `expected`, and that the message contains `advice`.
     pub(super) fn expect(&mut self, expected: &Failure<()>, advice: &str) -> CheckOutcome {
-        let found = recovery::recover_server(self, OWNER).err();
+        let found = recovery::recover(self, Some(OWNER), usize::MAX).err();
         require!(
             found.as_ref().is_some_and(|found| found == expected && found.to_string().contains(advice)),
             "recovery/reports-damage",

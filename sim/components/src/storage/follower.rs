@@ -8,7 +8,7 @@ use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::config::Config;
 use lictor_core::id::{Index, JobId, Round, Term, WriteSeq};
-use lictor_core::io::{FileOp, Incoming, Input, JobOutcome, Notice, Outgoing, Output, SnapshotEvent, Write};
+use lictor_core::io::{FileOp, Input, JobOutcome, Notice, Output, SnapshotEvent, Write};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Entry, Message, MessageKind, Payload, Piece, Position, SnapshotMeta};
 use lictor_core::recovery::Recovered;
@@ -194,25 +194,20 @@ impl Test {
         self.disk.directory.files.iter().filter_map(|(name, bytes)| Some((snapshot::position_of(name)?, bytes)))
     }
 
-    fn feed(&mut self, input: impl Into<Incoming>) -> CheckOutcome {
-        let input: Incoming = input.into();
+    fn feed(&mut self, input: impl Into<Input>) -> CheckOutcome {
+        let input: Input = input.into();
         let was_full = self.reports_full;
         // A reply that has waited for a write describes an earlier state.
-        let must_tell = was_full && self.disk.writes.is_empty() && matches!(input, Incoming::Packet(_));
-        for outgoing in run_batch(&mut self.agent, self.now, [input]) {
-            let output = match outgoing {
-                Outgoing::Output(output) => output,
-                Outgoing::Packet(_, packet) => {
+        let must_tell = was_full && self.disk.writes.is_empty() && matches!(input, Input::Packet(_));
+        for output in run_batch(&mut self.agent, self.now, [input]) {
+            match output {
+                Output::Packet { packet, .. } => {
                     let claims_health = matches!(
                         packet.envelope().body,
                         Body::Raft(Message { kind: MessageKind::HeartbeatReply { hampered: false, .. }, .. })
                     );
                     require!(!(must_tell && claims_health), "follower/full-disk", "the leader is not told");
-                    continue;
                 }
-                _ => continue,
-            };
-            match output {
                 Output::Persist(write) => self.disk.writes.push_back(write),
                 Output::Reserve { file, size } => self.disk.reservation = Some((file, size)),
                 Output::Job(job) => {

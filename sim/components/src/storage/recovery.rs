@@ -106,7 +106,8 @@ fn choose_snapshot(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     }
     let is_logged = |position: Position| case.history.entries.iter().any(|entry| entry.position() == position);
     if lacks_segment || lacks_snapshot || damaged.iter().any(|(position, ..)| !is_logged(*position)) {
-        let (found, newest) = (recovery::recover(&mut case.directory).err(), snapshot_name(damaged[0].0));
+        let (found, newest) =
+            (recovery::recover(&mut case.directory, None, usize::MAX).err(), snapshot_name(damaged[0].0));
         require!(
             matches!(&found, Some(Failure::SnapshotDamaged { file, .. }) if *file == newest),
             "recovery/reports-damage",
@@ -192,7 +193,7 @@ fn fail_a_read(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     losses::list_owner(&mut directory);
     directory.fails_at = rng.between(1, 10);
     let (error, reports_it) = if rng.one_in(2) {
-        let failure = recovery::recover_server(&mut directory, OWNER).err();
+        let failure = recovery::recover(&mut directory, Some(OWNER), usize::MAX).err();
         (failure.is_some(), failure == Some(Failure::Files(())))
     } else {
         (recovery::set_log_aside(&mut directory).is_err(), true)

@@ -300,6 +300,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
             | agent::Request::ServicesNamed(_)
             | agent::Request::RegisterService(_)
             | agent::Request::ReplaceService(_)
+            | agent::Request::UpdateService(_)
             | agent::Request::DeregisterService { .. }
             | agent::Request::RegisterCheck(_)
             | agent::Request::DeregisterCheck { .. }

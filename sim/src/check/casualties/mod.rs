@@ -23,7 +23,7 @@ use lictor_core::agent::Agent;
 use lictor_core::api::Request;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
 use lictor_core::id::CallId;
-use lictor_core::io::{Incoming, Input};
+use lictor_core::io::Input;
 use lictor_core::status::Observations;
 use lictor_core::time::{Duration, Instant};
 
@@ -133,8 +133,8 @@ impl Checker for Casualties {
         Ok(())
     }
 
-    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
-        if inputs.iter().any(|input| matches!(input, Incoming::Input(Input::Disconnected { .. }))) {
+    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Input]) -> CheckOutcome {
+        if inputs.iter().any(|input| matches!(input, Input::Disconnected { .. })) {
             self.instances.note_possible_failure(world.now());
         }
         Ok(())

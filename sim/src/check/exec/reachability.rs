@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use lictor_core::id::Index;
-use lictor_core::io::{Incoming, Input, Notice};
+use lictor_core::io::{Input, Notice};
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::{CheckOutcome, Checker};
@@ -28,9 +28,9 @@ fn record_delay(world: &World, host: usize) {
 }
 
 impl Checker for DelayObserver {
-    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Input]) -> CheckOutcome {
         for input in inputs {
-            if let Incoming::Input(Input::Disconnected { to, .. }) = input
+            if let Input::Disconnected { to, .. } = input
                 && world.agents().any(|(other, _)| world.hosts[other].address() == *to)
             {
                 record_delay(world, host);

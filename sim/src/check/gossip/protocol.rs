@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use lictor_core::agent::Agent;
 use lictor_core::api::{Request, agent};
 use lictor_core::gossip::{Gossip, Name, State};
-use lictor_core::io::{Incoming, Input, Notice, PoolEvent};
+use lictor_core::io::{Input, Notice, PoolEvent};
 
 use super::broadcasts::Broadcasts;
 use super::claims::Claims;
@@ -114,13 +114,13 @@ impl Checker for Protocol {
         Ok(())
     }
 
-    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Input]) -> CheckOutcome {
         self.replaced.observe(world);
         let Some((observer, gossip)) = self.observer(world, host) else { return Ok(()) };
         let now = world.hosts[host].clock.local(world.now());
         observer.is_timer_due = gossip.poll_timeout().is_some_and(|due| due <= now);
         for input in inputs {
-            if let Incoming::Input(input @ (Input::Datagram { from, bytes } | Input::Stream { from, bytes })) = input {
+            if let input @ (Input::Datagram { from, bytes } | Input::Stream { from, bytes }) = input {
                 observer.traffic.receive(gossip, *from, bytes, matches!(input, Input::Stream { .. }));
             }
         }

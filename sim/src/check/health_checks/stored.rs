@@ -159,6 +159,7 @@ impl Checker for StoredStates {
             | AgentRequest::RegisterCheck(_)
             | AgentRequest::RegisterService(_)
             | AgentRequest::ReplaceService(_)
+            | AgentRequest::UpdateService(_)
             | AgentRequest::Redefine(_) => {}
             _ => return Ok(()),
         }

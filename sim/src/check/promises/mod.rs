@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::{Call, Request, operator};
 use lictor_core::id::{CallId, PeerId, Round, Term};
-use lictor_core::io::{Incoming, Input};
+use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
@@ -142,13 +142,11 @@ impl Checker for Promises {
         evidence.votes.check_restart(world, host)
     }
 
-    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Input]) -> CheckOutcome {
         for input in inputs {
             match input {
-                Incoming::Input(Input::Call { id, call }) => self.open(world, host, *id, call),
-                Incoming::ExtendedCall(id, call, _) => self.open(world, host, *id, call),
-                Incoming::Input(Input::Message(envelope)) => self.receive(world, host, envelope),
-                Incoming::Packet(packet) => self.receive(world, host, packet.envelope()),
+                Input::Call { id, call, .. } => self.open(world, host, *id, call),
+                Input::Packet(packet) => self.receive(world, host, packet.envelope()),
                 _ => {}
             }
         }

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use lictor_core::api::ServiceUpdate;
 use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
 use lictor_core::api::catalog::{Check, Service, ServiceAddress, ServiceDetails};
 use lictor_core::api::health::CRITICAL;
-use lictor_core::api::{self, ServiceUpdate};
 
 use super::{NODE_CHECKS, REPORT, SERVICE_NAMES, SHORT_TTL};
-use crate::kernel::OpenCall;
 
 const NODE_MAINTENANCE: &str = "_node_maintenance";
 const MAINTENANCE: &str = "maintenance";
@@ -21,27 +20,6 @@ pub(super) struct Contents {
     pub(super) checks: BTreeMap<String, Check>,
     /// The IDs of the checks that have had no update since the agent started.
     pub(super) restored: BTreeSet<String>,
-}
-
-/// A client's request, with the update of a service that it may carry.
-#[derive(Clone, Debug)]
-pub(crate) struct Operation {
-    pub(crate) request: Request,
-    pub(crate) update: Option<ServiceUpdate>,
-}
-
-impl From<Request> for Operation {
-    fn from(request: Request) -> Self {
-        Self { request, update: None }
-    }
-}
-
-impl Operation {
-    /// Returns the operation of a call about an agent.
-    pub(crate) fn from_call(open: &OpenCall) -> Option<Self> {
-        let api::Request::Agent(request) = &open.call.request else { return None };
-        Some(Self { request: request.clone(), update: open.extensions.service_update().cloned() })
-    }
 }
 
 /// The result of a request that succeeds.
@@ -92,13 +70,11 @@ impl Contents {
     }
 
     /// Returns the effect of a request, or `None` if the request needs a service or check that does not exist.
-    pub(super) fn after(&self, Operation { request, update }: &Operation) -> Option<Effect> {
+    pub(super) fn after(&self, request: &Request) -> Option<Effect> {
         let mut effect = Effect { contents: self.clone(), services: Vec::new(), checks: Vec::new() };
         match request {
-            Request::RegisterService(definition) => match update {
-                Some(update) => effect.update_service(self.services.get(&definition.id)?.clone(), update),
-                None => drop(effect.define_service(definition)),
-            },
+            Request::RegisterService(definition) => drop(effect.define_service(definition)),
+            Request::UpdateService(update) => effect.update_service(self.services.get(&update.id)?.clone(), update),
             Request::ReplaceService(definition) => {
                 let id = effect.define_service(definition);
                 let defined = effect.checks.clone();

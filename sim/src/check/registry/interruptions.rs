@@ -13,7 +13,7 @@ use lictor_core::state_file::{FOLDER, UNFINISHED};
 use lictor_core::time::Instant;
 
 use super::SERVICE_NAMES;
-use super::contents::{Contents, Operation};
+use super::contents::Contents;
 use crate::check::health_checks::stored::restore;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
@@ -37,7 +37,7 @@ struct Host {
     /// The last file task that was examined.
     examined: Option<JobId>,
     /// The last change of a definition that has reached the agent, with the time of its arrival.
-    last_change: Option<(Instant, Operation)>,
+    last_change: Option<(Instant, agent::Request)>,
 }
 
 /// Returns the ID of each covered service, with the IDs of its checks.
@@ -62,7 +62,7 @@ impl Host {
     }
 
     /// Records the state after the first of two changes, which the agent may leave within one step.
-    fn record_after(&mut self, local: &Registrations, request: &Operation) {
+    fn record_after(&mut self, local: &Registrations, request: &agent::Request) {
         let Some(effect) = Contents::new(local.services(), local.checks()).after(request) else { return };
         for id in effect.contents.services.keys() {
             let checks = effect.contents.checks.values().filter(|check| check.service_id == *id);
@@ -96,35 +96,38 @@ impl Checker for Interruptions {
 
     /// Covers the changes that reach an agent together after a stall, even if their clients have given up.
     fn handle_request(&mut self, world: &mut World, host: usize, request: &Request) -> CheckOutcome {
-        use agent::Request::{DeregisterCheck, DeregisterService, RegisterCheck, RegisterService, ReplaceService};
+        use agent::Request::{
+            DeregisterCheck, DeregisterService, RegisterCheck, RegisterService, ReplaceService, UpdateService,
+        };
         let (Request::Agent(request), Some(agent)) = (request, world.agent(host)) else { return Ok(()) };
         let known = self.hosts.entry(host).or_default();
         known.record(agent.local());
 
         if let RegisterService(_)
         | ReplaceService(_)
+        | UpdateService(_)
         | DeregisterService { .. }
         | RegisterCheck(_)
         | DeregisterCheck { .. } = request
-            && let Some((arrived, earlier)) = known.last_change.replace((world.now(), request.clone().into()))
+            && let Some((arrived, earlier)) = known.last_change.replace((world.now(), request.clone()))
             && arrived == world.now()
         {
             known.record_after(agent.local(), &earlier);
-            known.record_after(agent.local(), &request.clone().into());
+            known.record_after(agent.local(), request);
         }
         Ok(())
     }
 
     fn handle_call(&mut self, world: &mut World, id: CallId, open: &OpenCall) -> CheckOutcome {
-        let (Some(request), Some(agent)) = (Operation::from_call(open), world.agent(open.host)) else {
+        let (Request::Agent(request), Some(agent)) = (&open.call.request, world.agent(open.host)) else {
             return Ok(());
         };
         let known = self.hosts.entry(open.host).or_default();
         let is_companion = |call: &OpenCall| (call.host, call.invoked) == (open.host, open.invoked);
         for (other_id, call) in world.open_calls().filter(|(other, call)| *other != id && is_companion(call)) {
-            if let Some(other) = Operation::from_call(call) {
-                known.record_after(agent.local(), &request);
-                known.record_after(agent.local(), &other);
+            if let Request::Agent(other) = &call.call.request {
+                known.record_after(agent.local(), request);
+                known.record_after(agent.local(), other);
                 self.overlapping.extend([id, other_id]);
             }
         }
@@ -136,12 +139,14 @@ impl Checker for Interruptions {
             return Ok(());
         }
         let (Request::Agent(request), Answer::Reply(Ok(_))) = (&open.call.request, answer) else { return Ok(()) };
-        let (agent::Request::RegisterService(service) | agent::Request::ReplaceService(service)) = request else {
-            return Ok(());
+        let service_id = match request {
+            agent::Request::RegisterService(service) | agent::Request::ReplaceService(service) => &service.id,
+            agent::Request::UpdateService(update) => &update.id,
+            _ => return Ok(()),
         };
 
         if let (Some(agent), Some(known)) = (world.agent(open.host), self.hosts.get_mut(&open.host)) {
-            known.versions.remove(&service.id);
+            known.versions.remove(service_id);
             known.record(agent.local());
         }
         Ok(())

@@ -24,7 +24,6 @@ use lictor_core::registrations::Registrations;
 use super::CheckOutcome;
 use crate::require;
 use crate::tally::exempts;
-pub(crate) use contents::Operation;
 use contents::{Contents, Effect};
 
 /// The names of the services that the model covers.
@@ -106,9 +105,9 @@ fn difference(actual: &Contents, expected: &Contents, before: &Contents) -> Opti
 
 impl Registry {
     /// Records that the client sends a request. Earlier requests must no longer be able to take effect.
-    pub(crate) fn send(&mut self, local: &Registrations, operation: &Operation) {
+    pub(crate) fn send(&mut self, local: &Registrations, request: &Request) {
         let before = self.observe(local);
-        self.expect(&before, operation);
+        self.expect(&before, request);
         self.before = Some(before);
     }
 
@@ -122,11 +121,11 @@ impl Registry {
     }
 
     /// Records that a request may take effect on the contents `before`. Returns the contents after it.
-    fn expect(&mut self, before: &Contents, operation: &Operation) -> Option<Contents> {
-        if let Request::UpdateCheck { id, status, output } = &operation.request {
+    fn expect(&mut self, before: &Contents, request: &Request) -> Option<Contents> {
+        if let Request::UpdateCheck { id, status, output } = request {
             self.reports.entry(id.clone()).or_default().insert((status.clone(), output.clone()));
         }
-        let effect = before.after(operation)?;
+        let effect = before.after(request)?;
         self.write(&effect, false);
         Some(effect.contents)
     }
@@ -156,13 +155,12 @@ impl Registry {
     pub(crate) fn check_reply(
         &mut self,
         local: Option<&Registrations>,
-        operation: &Operation,
+        request: &Request,
         reply: &Reply,
         may_hide: bool,
     ) -> CheckOutcome {
         let Some(before) = self.before.take() else { return Ok(()) };
-        let request = &operation.request;
-        let effect = before.after(operation);
+        let effect = before.after(request);
         require!(
             fits(reply, effect.as_ref()),
             "registration/finds-objects",

@@ -1,9 +1,10 @@
 //! Checks two overlapping changes. They must take effect in one of their two orders, both in memory and on the disk.
 
+use lictor_core::api::agent::Request;
 use lictor_core::api::{Error, Reply};
 use lictor_core::registrations::Registrations;
 
-use super::contents::{Contents, Effect, Operation};
+use super::contents::{Contents, Effect};
 use super::{Registry, difference, fits};
 use crate::check::CheckOutcome;
 use crate::require;
@@ -12,7 +13,7 @@ use crate::require;
 #[derive(Debug)]
 pub(super) struct Pair {
     before: Contents,
-    requests: [Operation; 2],
+    requests: [Request; 2],
     /// The replies that have arrived and that tell whether the change has taken effect.
     replies: [Option<Reply>; 2],
     /// The number of calls that have not ended.
@@ -20,7 +21,7 @@ pub(super) struct Pair {
 }
 
 /// Applies the `steps` in order. Returns their effects if that explains each reply and the `actual` contents.
-fn explain(before: &Contents, steps: [(&Operation, &Reply); 2], actual: &Contents) -> Result<Vec<Effect>, String> {
+fn explain(before: &Contents, steps: [(&Request, &Reply); 2], actual: &Contents) -> Result<Vec<Effect>, String> {
     let mut contents = before.clone();
     let mut effects = Vec::new();
     for (request, reply) in steps {
@@ -45,7 +46,7 @@ impl Registry {
     }
 
     /// Records that the client sends two changes. Earlier requests must no longer be able to take effect.
-    pub(crate) fn send_pair(&mut self, local: &Registrations, requests: [Operation; 2]) {
+    pub(crate) fn send_pair(&mut self, local: &Registrations, requests: [Request; 2]) {
         let before = self.observe(local);
         for [first, second] in [[0, 1], [1, 0]] {
             if let Some(between) = self.expect(&before, &requests[first]) {

@@ -14,11 +14,6 @@ use super::file::{Change, File, SECTOR};
 const WRITEBACK_OPS: usize = 256;
 
 impl Disk {
-    /// Makes the file task `id`, which is submitted next, run without syncs.
-    pub(crate) fn waive_syncs(&mut self, id: JobId) {
-        self.unsynced_jobs.insert(id);
-    }
-
     /// Returns whether a file task is queued or running.
     pub(crate) fn has_jobs(&self) -> bool {
         !self.jobs.is_empty()
@@ -48,7 +43,7 @@ impl Disk {
     pub(crate) fn complete_job(&mut self) -> Option<(JobId, JobOutcome)> {
         let job = self.jobs.pop_front()?;
         self.is_at_job = false;
-        let is_synced = !self.unsynced_jobs.remove(&job.id);
+        let is_synced = job.is_synced;
         if !self.apply_in_order(&job.ops, is_synced) {
             return Some((job.id, JobOutcome::NoRoom));
         }
@@ -72,7 +67,6 @@ impl Disk {
     /// disk that is briefly full.
     pub(crate) fn refuse_job_if(&mut self, predicate: impl FnOnce(&Job) -> bool) -> Option<(JobId, JobOutcome)> {
         let job = self.jobs.pop_front_if(|job| predicate(job))?;
-        self.unsynced_jobs.remove(&job.id);
         self.is_at_job = false;
         Some((job.id, JobOutcome::NoRoom))
     }
@@ -83,11 +77,9 @@ impl Disk {
         let job = self.jobs.pop_front().filter(|_| self.is_at_job);
         self.is_at_job = false;
         self.jobs.clear();
-        let unsynced = std::mem::take(&mut self.unsynced_jobs);
         let Some(job) = job else { return };
-        let is_synced = !unsynced.contains(&job.id);
         let made = rng.below(job.ops.len() as u64 + 1) as usize;
-        if !self.apply_in_order(&job.ops[..made], is_synced) {
+        if !self.apply_in_order(&job.ops[..made], job.is_synced) {
             return;
         }
         if let Some(FileOp::Write { file, offset, bytes }) = job.ops.get(made) {

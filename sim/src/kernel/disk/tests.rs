@@ -145,7 +145,7 @@ fn reservation_fails_on_full_disk() {
 }
 
 fn job(id: u64, ops: Vec<FileOp>) -> Job {
-    Job { id: JobId(id), ops }
+    Job { id: JobId(id), ops, is_synced: true }
 }
 
 fn put(file: &str, bytes: &[u8]) -> FileOp {
@@ -198,8 +198,7 @@ fn power_loss_may_lose_tear_or_revert_unsynced_files() {
             vec![put("tmp", b"444"), rename("tmp", "old")],
         ];
         for (id, ops) in (2..).zip(tasks) {
-            disk.waive_syncs(JobId(id));
-            do_job(&mut disk, job(id, ops));
+            do_job(&mut disk, Job { is_synced: false, ..job(id, ops) });
         }
         disk.crash_process(&mut rng);
         assert_eq!(disk.contents("old").unwrap().as_ref(), b"444");

@@ -11,7 +11,7 @@ use lictor_core::api::agent;
 use lictor_core::api::catalog::Service;
 use lictor_core::api::event::{self, Event as UserEvent, EventList};
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
-use lictor_core::api::{Extensions, ReadOptions, Request, Response};
+use lictor_core::api::{ReadOptions, Request, Response};
 use lictor_core::id::CallId;
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
@@ -23,9 +23,9 @@ use super::{HostChange, Kind, Workload, access, json, read};
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
 use crate::check::events::filters::{Firing, check_listing};
+use crate::check::registry::Registry;
 pub(super) use crate::check::registry::SERVICE_NAMES;
 use crate::check::registry::interruptions::Interruptions;
-use crate::check::registry::{Operation, Registry};
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::rng::{RngExt as _, Stream, stream};
@@ -208,15 +208,14 @@ impl Traffic for RegistrationClients {
         let mut next = None;
         match (&call.call.request, &answer) {
             (Request::Agent(_), Answer::Reply(_)) if self.is_unanswered[host] => self.is_unanswered[host] = false,
-            (Request::Agent(_), Answer::Reply(reply)) => {
-                let operation = Operation::from_call(&call).expect("the request is about an agent");
+            (Request::Agent(request), Answer::Reply(reply)) => {
                 let agent = world.agent(host).filter(|_| world.hosts[host].generation == call.generation);
                 // An agent that cannot resolve the token applies the down policy.
                 let may_miss_servers =
                     world.hosts[host].config.acl.is_on() && !world.is_connected_since(host, call.invoked);
                 let may_hide = may_miss_servers || world.may_miss_primary_since(call.invoked);
                 self.registries[host]
-                    .check_reply(agent.map(Agent::local), &operation, reply, may_hide)
+                    .check_reply(agent.map(Agent::local), request, reply, may_hide)
                     .map_err(|why| blame(host, &why))?;
             }
             (Request::Agent(_), _) => self.is_unanswered[host] = true,
@@ -241,11 +240,8 @@ impl Traffic for RegistrationClients {
 }
 
 /// Returns the call for a request. With access control, a service registers with its own token.
-fn ask_for(world: &World, Operation { request, update }: Operation) -> Ask {
+fn ask_for(world: &World, request: agent::Request) -> Ask {
     use agent::Request::{RegisterService, ReplaceService};
-    if let Some(update) = update {
-        return Ask::new(request).extended(Extensions::default().with_service_update(update));
-    }
     match &request {
         RegisterService(service) | ReplaceService(service) if world.plan.has_access_control() => {
             let token = access::service_token(&service.name);

@@ -7,7 +7,7 @@ use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::check::registry::{NODE_CHECKS, Operation, REPORT, SERVICE_NAMES, SHORT_TTL};
+use crate::check::registry::{NODE_CHECKS, REPORT, SERVICE_NAMES, SHORT_TTL};
 use crate::kernel::rng::RngExt as _;
 use crate::workload::existing::any;
 use crate::workload::records::{self, rarely, text};
@@ -33,27 +33,27 @@ pub(super) struct Draw<'a> {
 }
 
 impl Draw<'_> {
-    pub(super) fn request(&mut self) -> Operation {
+    pub(super) fn request(&mut self) -> Request {
         let service = *self.rng.pick(&SERVICES);
         self.request_about(service, ALL_KINDS)
     }
 
     /// Generates two changes, which mostly concern the same service.
-    pub(super) fn two_changes(&mut self) -> [Operation; 2] {
+    pub(super) fn two_changes(&mut self) -> [Request; 2] {
         let first = *self.rng.pick(&SERVICES);
         let second = if self.rng.one_in(4) { *self.rng.pick(&SERVICES) } else { first };
         [first, second].map(|service| self.request_about(service, CHANGES))
     }
 
-    fn request_about(&mut self, (id, name): (&str, &str), kinds: u64) -> Operation {
+    fn request_about(&mut self, (id, name): (&str, &str), kinds: u64) -> Request {
         if self.rng.one_in(8) {
-            return Operation { request: ServiceUpdate::request(id), update: Some(self.update()) };
+            return Request::UpdateService(Box::new(self.update(id)));
         }
-        self.plain_request(id, name, kinds).into()
+        self.plain_request(id, name, kinds)
     }
 
-    fn update(&mut self) -> ServiceUpdate {
-        let mut update = ServiceUpdate::default();
+    fn update(&mut self, id: &str) -> ServiceUpdate {
+        let mut update = ServiceUpdate { id: id.to_owned(), ..ServiceUpdate::default() };
         update.tags = records::tags(self.rng).filter(|_| self.rng.one_in(4));
         update.add_tags = records::tags(self.rng).unwrap_or_default();
         update.remove_tags = records::tags(self.rng).unwrap_or_default();

@@ -399,7 +399,7 @@ fn change_from_an_older_agent_needs_no_run_id() {
         knows: Protocol::V9,
         reads: Protocol::V9,
     };
-    cluster.input(1, Input::Message(envelope));
+    cluster.input(1, Input::Packet(envelope.into()));
     cluster.run(SECOND);
     assert_eq!(users(&cluster, NEW), 3);
 }

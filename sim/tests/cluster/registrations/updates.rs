@@ -3,7 +3,7 @@
 use lictor_core::api::agent::{Definitions, Request, ServiceDefinition};
 use lictor_core::api::catalog::Service;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
-use lictor_core::api::{Call, Error, Extensions, ReadOptions, Reply, ServiceUpdate, acl};
+use lictor_core::api::{Call, Error, ReadOptions, Reply, ServiceUpdate, acl};
 use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
@@ -14,10 +14,10 @@ use crate::support::{DONE, SECOND};
 type Edit = fn(&mut ServiceUpdate);
 
 fn update(cluster: &mut Cluster, token: &str, id: &str, change: impl FnOnce(&mut ServiceUpdate)) -> Reply {
-    let mut update = ServiceUpdate::default();
+    let mut update = ServiceUpdate { id: id.to_owned(), ..ServiceUpdate::default() };
     change(&mut update);
-    let call = Call { token: Some(token.to_owned()), ..Call::new(ServiceUpdate::request(id)) };
-    let call = cluster.call_extended(ME, call, Extensions::default().with_service_update(update));
+    let call = Call { token: Some(token.to_owned()), ..Call::new(Request::UpdateService(Box::new(update))) };
+    let call = cluster.call_with(ME, call);
     cluster.wait_for_reply(call)
 }
 
@@ -54,7 +54,6 @@ fn update_needs_write_access_and_reveals_no_hidden_service() {
     assert_eq!(tags(&cluster, "i7"), ["b"]);
 
     assert_eq!(add_tag(&mut cluster, "web", "web", "a"), Err(Error::ServiceNotRegistered("web".into())));
-    assert!(cluster.ask_as(ME, ROOT, ServiceUpdate::request("web")).is_err(), "a driver has dropped the update");
     assert_eq!(cluster.agent(ME).local().services().count(), 1);
 }
 

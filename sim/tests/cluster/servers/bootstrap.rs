@@ -367,7 +367,7 @@ fn pledge_survives_an_outdated_proposal() {
         knows: lictor_core::protocol::Protocol::default(),
         reads: lictor_core::protocol::Protocol::default(),
     };
-    cluster.input(2, Input::Message(late));
+    cluster.input(2, Input::Packet(late.into()));
     for _ in 0..30 {
         assert!(cluster.has_file(2, PLEDGE), "the bootstrapper still counts on it");
         cluster.run(SECOND / 10);

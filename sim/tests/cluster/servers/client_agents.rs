@@ -175,7 +175,7 @@ fn client_agent_takes_no_part_in_raft() {
         MessageKind::Heartbeat { commit: Index(0), round: Round(1) },
         MessageKind::TimeoutNow,
     ] {
-        cluster.input(ME, Input::Message(envelope(kind)));
+        cluster.input(ME, Input::Packet(envelope(kind).into()));
         let agent = cluster.agent(ME);
         let status = agent.raft_status();
         assert_eq!((status.term, status.vote, status.leader, status.role), (Term(0), None, None, "follower"));

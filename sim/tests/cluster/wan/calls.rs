@@ -143,7 +143,7 @@ fn restarted_server_does_not_pass_on_a_write_again() {
     cluster.wait_for("the server reaches dc2", SECOND * 30, |cluster| {
         cluster.ask_in(server, "dc2", get("k", Consistency::Default)).is_ok()
     });
-    cluster.input(server, Input::Message(envelope));
+    cluster.input(server, Input::Packet(envelope.into()));
     cluster.run(SECOND * 2);
     assert_eq!(value(&cluster.ask(14, get("k", Consistency::Default))).as_deref(), Some("2"));
 }
@@ -197,11 +197,11 @@ fn call_from_another_datacenter_is_not_forwarded_again() {
         cluster.notices().iter().filter(|(n, notice)| *n == 1 && matches!(notice, Notice::Dropped { .. })).count()
     };
     // The forwarded call has no target datacenter.
-    cluster.input(1, Input::Message(forward(None, 1, 0)));
+    cluster.input(1, Input::Packet(forward(None, 1, 0).into()));
     assert_eq!(dropped(&cluster), 1);
     // A write must carry the ID of the server's current run, so that it cannot be applied twice.
     cluster.record_messages();
-    cluster.input(1, Input::Message(forward(Some("dc1"), 4, 0)));
+    cluster.input(1, Input::Packet(forward(Some("dc1"), 4, 0).into()));
     let told = cluster.take_messages().into_iter().find_map(|(_, envelope)| match envelope.body {
         Body::ForwardReply { outcome: ForwardOutcome::OtherRun { named: 0, run }, .. } => Some(run),
         _ => None,
@@ -209,13 +209,13 @@ fn call_from_another_datacenter_is_not_forwarded_again() {
     let run = told.expect("it tells its run");
     // The call targets the sender's datacenter, or a datacenter that does not exist.
     for (id, datacenter) in [(2, "dc2"), (3, "dc9")] {
-        cluster.input(1, Input::Message(forward(Some(datacenter), id, run)));
+        cluster.input(1, Input::Packet(forward(Some(datacenter), id, run).into()));
     }
     cluster.run(SECOND * 2);
     for at in [4, 14] {
         assert_eq!(value(&cluster.ask(at, get("k", Consistency::Default))), None);
     }
-    cluster.input(1, Input::Message(forward(Some("dc1"), 4, run)));
+    cluster.input(1, Input::Packet(forward(Some("dc1"), 4, run).into()));
     cluster.run(SECOND * 2);
     assert_eq!(value(&cluster.ask(4, get("k", Consistency::Default))).as_deref(), Some("1"));
 }

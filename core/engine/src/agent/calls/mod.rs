@@ -197,7 +197,6 @@ impl Calls {
             write,
             is_report,
             author,
-            service_update,
             rate_charge,
         } = new;
         let ticket = self.last.next();
@@ -222,7 +221,6 @@ impl Calls {
             write,
             is_report,
             author: author.map(Box::new),
-            service_update,
             awaits_catalog: false,
             settle_until: None,
             download: None,

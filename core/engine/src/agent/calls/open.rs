@@ -11,7 +11,7 @@ use super::tracked::Tracked;
 use super::transfers::Download;
 use crate::api::event::Event;
 use crate::api::refined::Refinement;
-use crate::api::{Call, Request, ServiceUpdate, exec};
+use crate::api::{Call, Request, exec};
 use crate::id::{CallId, Index, InternalCallId, PeerId, Round, Term};
 use crate::peers::link::Author;
 use crate::protocol::Protocol;
@@ -114,7 +114,6 @@ pub(crate) struct Arrival {
     pub(crate) write: Option<Tracked>,
     pub(crate) is_report: bool,
     pub(crate) author: Option<Author>,
-    pub(crate) service_update: Option<Box<ServiceUpdate>>,
 }
 
 /// The values that a call starts with. [`OpenCall`] describes the fields.
@@ -129,7 +128,6 @@ pub(crate) struct NewCall {
     pub(crate) write: Option<Tracked>,
     pub(crate) is_report: bool,
     pub(crate) author: Option<Author>,
-    pub(crate) service_update: Option<Box<ServiceUpdate>>,
     pub(crate) rate_charge: Option<RateCharge>,
 }
 
@@ -172,8 +170,6 @@ pub(crate) struct OpenCall {
     pub(crate) is_report: bool,
     /// The origin of a write that anti-entropy has sent, or that a follower has relayed.
     pub(crate) author: Option<Box<Author>>,
-    /// The update that the call makes in place of the registration in its request.
-    pub(crate) service_update: Option<Box<ServiceUpdate>>,
     /// Whether a successful reply is withheld, because the call's change is on its way to the catalog.
     pub(crate) awaits_catalog: bool,
     /// The time after which this agent no longer settles a write. The first attempt with an ID sets it.

@@ -17,11 +17,7 @@ fn start(is_discovery: bool) -> (Context, KeyCache, KeyUrl) {
 
 fn fetches(cx: &mut Context) -> Vec<Fetch> {
     let outputs = std::iter::from_fn(|| cx.poll_output());
-    outputs
-        .filter_map(
-            |output| if let crate::io::Outgoing::Output(Output::Fetch(fetch)) = output { Some(fetch) } else { None },
-        )
-        .collect()
+    outputs.filter_map(|output| if let Output::Fetch(fetch) = output { Some(fetch) } else { None }).collect()
 }
 
 /// Answers the only pending fetch and returns its URL.

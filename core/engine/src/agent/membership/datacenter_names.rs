@@ -475,7 +475,7 @@ mod tests {
         fn told(&mut self) -> Vec<String> {
             let mut told = Vec::new();
             while let Some(output) = self.cx.poll_output() {
-                if let crate::io::Outgoing::Output(Output::Notice(Notice::Wan(event))) = output {
+                if let Output::Notice(Notice::Wan(event)) = output {
                     told.push(event.to_string());
                 }
             }

@@ -11,7 +11,7 @@
 use super::Services;
 use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
 use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
-use crate::api::{Error, Request, ServiceUpdate};
+use crate::api::{Error, Request};
 use crate::config::{ApiScripts, Config};
 use crate::rules::acl::{Access, Authority};
 use crate::services::registrations::{
@@ -48,19 +48,9 @@ impl Services {
     ///
     /// # Errors
     /// Fails with an error that names the missing rule.
-    pub(crate) fn check_access(
-        &self,
-        config: &Config,
-        request: &Request,
-        update: Option<&ServiceUpdate>,
-        authority: &Authority,
-    ) -> Result<(), Error> {
-        let permissions = self.permissions(config, authority);
+    pub(crate) fn check_access(&self, config: &Config, request: &Request, authority: &Authority) -> Result<(), Error> {
         match request {
-            Request::Agent(agent::Request::RegisterService(service)) if update.is_some() => {
-                permissions.update_service(&service.id).map(drop)
-            }
-            Request::Agent(request) => permissions.check(request).map(drop),
+            Request::Agent(request) => self.permissions(config, authority).check(request).map(drop),
             _ => Ok(()),
         }
     }
@@ -83,6 +73,7 @@ impl Permissions<'_> {
             agent::Request::DeregisterCheck { id } | agent::Request::UpdateCheck { id, .. } => {
                 return self.stored_check(id);
             }
+            agent::Request::UpdateService(update) => return self.update_service(&update.id),
             agent::Request::RegisterCheck(definition) => return self.register_check(definition),
             agent::Request::ServiceMaintenance { id, .. } => {
                 if self.service(id, Access::Write)? == Target::Unknown {
@@ -106,10 +97,7 @@ impl Permissions<'_> {
     }
 
     /// Authorizes an update of the service with this ID, like a registration that keeps the service's name.
-    pub(super) fn update_service(&self, id: &str) -> Result<Target, Error> {
-        if !self.authority.has_version_8() {
-            return Ok(Target::Accessible);
-        }
+    fn update_service(&self, id: &str) -> Result<Target, Error> {
         match self.service(id, Access::Write)? {
             Target::Accessible => self.replace_services(id).map(|()| Target::Accessible),
             Target::Unknown => Ok(Target::Unknown),

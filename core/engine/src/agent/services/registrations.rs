@@ -63,6 +63,10 @@ impl Services {
             {
                 unknown(&cx.config, request)
             }
+            agent::Request::UpdateService(update) => {
+                let change = self.update_service(cx, &update, token);
+                return self.store_change(cx, ticket, change);
+            }
             request => {
                 let change = self.change(cx.now, request, token);
                 return self.store_change(cx, ticket, change);
@@ -71,28 +75,19 @@ impl Services {
         Served::Now(reply)
     }
 
-    /// Serves an update of the service `id`, which is answered once it is durable.
-    pub(crate) fn serve_service_update(
-        &mut self,
-        cx: &mut Context,
-        ticket: Ticket,
-        (token, authority): (&str, &Authority),
-        id: &str,
-        update: &ServiceUpdate,
-    ) -> Served {
+    /// Applies an update of a service. Returns the resulting changes to the state files.
+    fn update_service(&mut self, cx: &Context, update: &ServiceUpdate, token: &str) -> Result<Change, Error> {
+        if update.id == SERVER_SERVICE && self.has_server_service(cx) {
+            return Err(Error::BadDefinition(format!("the built-in service {SERVER_SERVICE:?} cannot be updated")));
+        }
+        if self.registrations.is_backlog_full() {
+            return Err(Error::DiskFull);
+        }
+
         // If only the servers enforce rules for services, they must see the caller's token, as for a registration.
         let is_unchecked = cx.config.acl.is_on() && !cx.config.acl.enforced.version_8;
         let token = if is_unchecked { CallerToken::Replaces(token) } else { CallerToken::Spare(token) };
-        let change = match self.permissions(&cx.config, authority).update_service(id) {
-            Err(error) => Err(error),
-            Ok(Target::Unknown) => Err(Error::ServiceNotRegistered(id.to_owned())),
-            Ok(_) if id == SERVER_SERVICE && self.has_server_service(cx) => {
-                Err(Error::BadDefinition(format!("the built-in service {SERVER_SERVICE:?} cannot be updated")))
-            }
-            Ok(_) if self.registrations.is_backlog_full() => Err(Error::DiskFull),
-            Ok(_) => self.registrations.apply_update(cx.now, id, update, token),
-        };
-        self.store_change(cx, ticket, change)
+        self.registrations.apply_update(cx.now, update, token)
     }
 
     /// Begins to store a change. If there is nothing to write, answers the call at once.
@@ -334,6 +329,7 @@ fn unknown(config: &Config, request: agent::Request) -> Reply {
         agent::Request::Service { id, .. } | agent::Request::ServiceMaintenance { id, .. } => {
             Error::ServiceNotRegistered(id)
         }
+        agent::Request::UpdateService(update) => Error::ServiceNotRegistered(update.id),
         agent::Request::UpdateCheck { id, status, .. } if [PASSING, WARNING, CRITICAL].contains(&&*status) => {
             Error::NoTtl(id)
         }

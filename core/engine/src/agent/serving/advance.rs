@@ -75,7 +75,7 @@ impl Step {
 impl Agent {
     /// Accepts a new call and starts processing it.
     pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, arrival: Arrival) {
-        let Arrival { asked_in, write, is_report, author, service_update } = arrival;
+        let Arrival { asked_in, write, is_report, author } = arrival;
         if is_report && !self.is_genuine_report(caller, &call) {
             return self.calls.reply_to(caller, Err(Error::PermissionDenied));
         }
@@ -137,7 +137,6 @@ impl Agent {
             write,
             is_report,
             author,
-            service_update,
             rate_charge: turn.charge,
         });
         if self.calls.is_draining && self.calls.get(ticket).is_some_and(OpenCall::waits_in_stream) {

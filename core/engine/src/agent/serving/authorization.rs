@@ -66,12 +66,7 @@ impl Agent {
                 return Ok(authority);
             }
             let authority = authorize::check(&self.cx.config, &self.store, &call.request, authority)?;
-            self.services.check_access(
-                &self.cx.config,
-                &open.call.request,
-                open.service_update.as_deref(),
-                &authority,
-            )?;
+            self.services.check_access(&self.cx.config, &call.request, &authority)?;
             Ok(authority)
         }))
     }

@@ -27,7 +27,6 @@ impl Agent {
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
         let opened = open.opened;
         let Call { request, token, .. } = open.call.clone();
-        let service_update = open.service_update.clone();
         if let Some(served) = self.membership.serve(&mut self.cx, ticket, &request) {
             return self.calls.handle_served(ticket, served);
         }
@@ -76,12 +75,7 @@ impl Agent {
                 let before = self.services.registrations.rows_before(&request);
                 let token = token.unwrap_or_default();
                 let caller = (token.as_str(), authority);
-                let served = match (request, service_update) {
-                    (agent::Request::RegisterService(service), Some(update)) => {
-                        self.services.serve_service_update(&mut self.cx, ticket, caller, &service.id, &update)
-                    }
-                    (request, _) => self.services.serve_registrations(&mut self.cx, ticket, caller, request),
-                };
+                let served = self.services.serve_registrations(&mut self.cx, ticket, caller, request);
                 if let Some(before) = before
                     && let Some(open) = self.calls.current_mut(ticket)
                 {

@@ -3,7 +3,7 @@
 
 use crate::agent::Agent;
 use crate::agent::calls::Caller;
-use crate::api::agent::Request::{RegisterCheck, RegisterService, ReplaceService};
+use crate::api::agent::Request::{RegisterCheck, RegisterService, ReplaceService, UpdateService};
 use crate::api::{Error, Request};
 use crate::error::Busy;
 
@@ -21,7 +21,10 @@ impl Agent {
         let most = total - total / SHARE_DIVISOR;
         let per_query = self.quota.settings.connection_bytes();
 
-        if matches!(request, Request::Agent(RegisterService(_) | ReplaceService(_) | RegisterCheck(_))) {
+        if matches!(
+            request,
+            Request::Agent(RegisterService(_) | ReplaceService(_) | UpdateService(_) | RegisterCheck(_))
+        ) {
             self.services.registrations.capacity.lent = (self.local_queries() * per_query).min(most);
             return Ok(());
         }

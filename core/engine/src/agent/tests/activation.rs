@@ -17,7 +17,7 @@ struct Disk(BTreeMap<FileName, Vec<u8>>);
 
 impl Disk {
     fn recover(&mut self) -> Recovered {
-        recovery::recover(&mut self.0).unwrap()
+        recovery::recover(&mut self.0, None, usize::MAX).unwrap()
     }
 
     /// Runs the server with `max_protocol` set to `protocol`, and writes a key.

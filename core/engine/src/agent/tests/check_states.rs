@@ -37,7 +37,7 @@ fn worse_status_is_synced_and_awaited() {
     for (number, (status, is_worse)) in steps.into_iter().chain([("passing", false), ("critical", true)]).enumerate() {
         let call = driver.call(update("a", status, &number.to_string()));
         assert_eq!(driver.jobs.len(), 1);
-        assert_eq!(driver.unsynced.contains(&driver.jobs[0].id), !is_worse, "step {number}");
+        assert_eq!(driver.jobs[0].is_synced, is_worse, "step {number}");
         assert_eq!(driver.reply(call).is_none(), is_worse, "step {number}");
         assert!(driver.agent.has_unfinished(), "a shutdown waits for the state");
 
@@ -57,7 +57,7 @@ fn one_better_status_per_second_is_synced_without_delaying_its_reply() {
 
         let call = driver.call(update("a", "passing", ""));
         assert!(driver.reply(call).is_some());
-        assert_eq!(driver.unsynced.contains(&driver.jobs[0].id), !is_synced, "after {pause_ms} ms");
+        assert_eq!(driver.jobs[0].is_synced, is_synced, "after {pause_ms} ms");
         driver.complete_jobs();
     }
 }
@@ -104,7 +104,7 @@ fn failure_on_a_full_disk_empties_the_state_file() {
 
         let erasure = driver.jobs.pop_front().unwrap();
         assert!(erasure.ops.iter().any(|op| matches!(op, FileOp::Write { bytes, .. } if bytes.is_empty())));
-        assert!(!driver.unsynced.contains(&erasure.id));
+        assert!(erasure.is_synced);
         driver.complete(&erasure, outcome);
         driver.settle();
         assert_eq!(driver.reply(call), Some(reply));

@@ -4,7 +4,7 @@ use super::{Driver, get, value};
 use crate::api::agent::{CheckDefinition, Request};
 use crate::api::{Consistency, Response};
 use crate::id::Index;
-use crate::io::Incoming;
+use crate::io::Input;
 use crate::time::Duration;
 
 /// Writes the key `a`, and returns its index.
@@ -22,7 +22,7 @@ fn open_and_later_blocking_queries_return_the_current_result() {
         let open = lone.call(get("a", index, consistency));
         assert_eq!(lone.reply(open), None);
 
-        lone.input(Incoming::Drain);
+        lone.input(Input::Drain);
         let later = lone.call(get("a", index, consistency));
         for id in [open, later] {
             assert_eq!(value(lone.reply(id)), (Some("1".into()), index));
@@ -36,7 +36,7 @@ fn queries_of_other_agents_keep_blocking() {
     let mut lone = Driver::lone();
     let index = write(&mut lone);
     lone.hear_call(2, get("a", index, Consistency::Default));
-    lone.input(Incoming::Drain);
+    lone.input(Input::Drain);
     lone.hear_call(3, get("a", index, Consistency::Default));
     assert_eq!(lone.agent.open_calls().0, 2);
 }

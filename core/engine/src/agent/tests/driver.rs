@@ -8,7 +8,7 @@ use crate::agent::Agent;
 use crate::api::{Call, Reply, Request};
 use crate::config::{self, Config, Limits};
 use crate::id::{CallId, JobId, PeerId, Term};
-use crate::io::{BackgroundTask, FileOp, Incoming, Input, Job, JobOutcome, Outgoing, Output};
+use crate::io::{BackgroundTask, FileOp, Input, Job, JobOutcome, Output};
 use crate::peers::packet::Packet;
 use crate::peers::rpc::{Body, Envelope, Forward};
 use crate::peers::wire;
@@ -46,8 +46,6 @@ pub(in crate::agent) struct Driver {
     /// Selects the file tasks that wait in `jobs`. All other file tasks complete at once.
     pub(in crate::agent) holds_job: fn(&Job) -> bool,
     pub(in crate::agent) jobs: VecDeque<Job>,
-    /// The file tasks that need no sync.
-    pub(in crate::agent) unsynced: Vec<JobId>,
     /// The files that log writes and completed file tasks have written.
     pub(in crate::agent) files: BTreeMap<String, Vec<u8>>,
     /// The background tasks that the test has not run yet.
@@ -69,7 +67,6 @@ impl Driver {
             has_space: true,
             holds_job: |_| false,
             jobs: VecDeque::new(),
-            unsynced: Vec::new(),
             files: BTreeMap::new(),
             tasks: Vec::new(),
             sent: Vec::new(),
@@ -92,13 +89,13 @@ impl Driver {
     }
 
     /// Adds an input to the current batch, which stays open.
-    pub(in crate::agent) fn handle(&mut self, incoming: impl Into<Incoming>) {
-        self.agent.handle(self.now, incoming.into());
+    pub(in crate::agent) fn handle(&mut self, input: Input) {
+        self.agent.handle(self.now, input);
     }
 
     /// Handles an input, and runs the agent until it is idle.
-    pub(in crate::agent) fn input(&mut self, incoming: impl Into<Incoming>) {
-        self.handle(incoming);
+    pub(in crate::agent) fn input(&mut self, input: Input) {
+        self.handle(input);
         self.settle();
     }
 
@@ -113,13 +110,8 @@ impl Driver {
 
     /// Closes the current batch and carries out its outputs. The results of the disk wait in `completions`.
     pub(in crate::agent) fn drain(&mut self) {
-        while let Some(outgoing) = self.agent.poll() {
-            match outgoing {
-                Outgoing::Output(output) => self.carry_out(output),
-                Outgoing::Packet(_, packet) => self.send(packet.envelope),
-                Outgoing::Unsynced(id) => self.unsynced.push(id),
-                _ => {}
-            }
+        while let Some(output) = self.agent.poll() {
+            self.carry_out(output);
         }
         assert!(!self.agent.open_batch, "the agent left a batch open");
         self.agent.assert_invariants();
@@ -127,8 +119,8 @@ impl Driver {
 
     fn carry_out(&mut self, output: Output) {
         match output {
-            Output::Reply { id, reply } => self.replies.push((id, reply)),
-            Output::Message { envelope, .. } => self.send(envelope),
+            Output::Reply { id, completion } => self.replies.push((id, completion.reply)),
+            Output::Packet { packet, .. } => self.send(packet.envelope),
             Output::Background(task) => self.tasks.push(task),
             Output::Persist(write) => {
                 write.ops.iter().for_each(|op| self.change_file(op));
@@ -207,7 +199,7 @@ impl Driver {
     /// Adds a client's call to the current batch, which stays open.
     pub(in crate::agent) fn submit(&mut self, request: impl Into<Request>) -> CallId {
         let id = self.next_call();
-        self.handle(Input::Call { id, call: Call::new(request) });
+        self.handle(Input::Call { id, call: Call::new(request), is_audited: false });
         id
     }
 

@@ -18,7 +18,7 @@ use crate::api::{Error, agent};
 use crate::config::Config;
 use crate::gossip::{Member, Profile, Status};
 use crate::id::{Index, PeerId, Term, Ticket, WriteSeq};
-use crate::io::{Outgoing, Output};
+use crate::io::Output;
 use crate::protocol::Protocol;
 use crate::raft::{Configuration, Position, Progress, SnapshotMeta};
 use crate::recovery::Recovered;
@@ -59,7 +59,7 @@ fn pool(cx: &Context) -> Membership {
 }
 
 fn writes_files(cx: &mut Context) -> bool {
-    std::iter::from_fn(|| cx.poll_output()).any(|output| matches!(output, Outgoing::Output(Output::Job(_))))
+    std::iter::from_fn(|| cx.poll_output()).any(|output| matches!(output, Output::Job(_)))
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn join_of_an_unknown_host_is_answered_by_an_action() {
     let mut membership = pool(&cx);
     let join = agent::Request::Join { addresses: vec!["n2.example".to_owned()], wan: false };
     assert!(matches!(membership.serve(&mut cx, Ticket(7), &join.into()), Some(Served::Later(Some(_)))));
-    assert!(matches!((cx.poll_output(), cx.poll_action()), (Some(Outgoing::Output(Output::Resolve { .. })), None)));
+    assert!(matches!((cx.poll_output(), cx.poll_action()), (Some(Output::Resolve { .. }), None)));
     membership.handle_resolved(&mut cx, "n2.example", &[]);
     assert!(matches!(cx.poll_action(), Some(Action::Reply(Ticket(7), Err(Error::JoinFailed(_))))));
 }

@@ -362,8 +362,8 @@ fn restart_applies_a_long_log_while_reading_it_and_then_takes_a_snapshot() {
         server.input(Input::Timeout);
 
         let config = Config::clone(&server.agent.cx.config);
-        let whole = recovery::recover_server(&mut server, config.id).unwrap();
-        let bounded = recovery::recover_server_within(&mut server, config.id, 5000).unwrap();
+        let whole = recovery::recover(&mut server, Some(config.id), usize::MAX).unwrap();
+        let bounded = recovery::recover(&mut server, Some(config.id), 5000).unwrap();
         assert!(whole.log.entries.len() >= 100);
         assert!((4..10).contains(&bounded.log.entries.len()));
         assert_eq!((&bounded.kept, bounded.log.last()), (&whole.kept, whole.log.last()));

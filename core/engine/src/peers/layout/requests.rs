@@ -96,7 +96,7 @@ enums! {
         16 SetLogLevel(level);
         V9: 17 SetToken { which, secret }, 18 ReplaceService(definition), 19 Service { id, known, wait }, 20 ServicesNamed(name);
         V10: 21 Reconfigure(settings), 22 AuthorizeCertificate(node)
-    }
+    } => local(UpdateService)
     operator::Request {
         0 RaftConfiguration { read },
         1 RemovePeer(peer),

@@ -6,7 +6,7 @@ use lictor_samples::{assert_same, each_variant};
 
 use super::*;
 use crate::peers::rpc::Envelope;
-use crate::peers::wire::{Frame, HEADER_BYTES, decode_body, encode_frame};
+use crate::peers::wire::{Content, HEADER_BYTES, decode_content, encode_packet};
 use crate::state::store::Command;
 
 const FRAMES_7: &str = include_str!("../../../samples/frames-7.txt");
@@ -62,9 +62,9 @@ fn frames_match_the_samples_of_each_version() {
         (Protocol::V11, FRAMES_11),
     ] {
         let frames = known_in::<Envelope>(version).filter_map(|(name, envelope)| {
-            let frame = encode_frame(&Envelope { reads: Protocol::NEWEST, ..envelope.clone() });
+            let frame = encode_packet(&Envelope { reads: Protocol::NEWEST, ..envelope.clone() }.into());
             let (header, body) = frame.split_first_chunk::<HEADER_BYTES>().expect("a header");
-            assert_eq!(decode_body(header, body), Ok(Frame::Envelope(envelope)), "{name}");
+            assert_eq!(decode_content(header, body), Ok(Content::Packet(envelope.into())), "{name}");
             (u16::from_le_bytes([header[4], header[5]]) == version.0).then(|| (name, frame.to_vec()))
         });
         assert_same(&format!("version {version} of frames"), samples, frames);
@@ -91,7 +91,6 @@ fn annotations_of_log_entries_keep_their_encoding() {
 #[test]
 fn packets_match_their_samples() {
     use crate::peers::packet::{Header, Packet};
-    use crate::peers::wire::{Content, Malformed, decode_content, encode_packet};
 
     let (_, envelope) = each_variant::<Envelope>().remove(0);
     let headers = each_variant::<Header>().into_iter().filter(|(_, header)| header.needed() == Protocol::V11);
@@ -102,7 +101,6 @@ fn packets_match_their_samples() {
         packet.envelope.knows = Protocol::V11;
         let (header, body) = frame.split_first_chunk().expect("a header");
         assert_eq!(decode_content(header, body), Ok(Content::Packet(packet)), "{name}");
-        assert_eq!(decode_body(header, body), Err(Malformed::Version(11)), "{name}");
         (name, frame.to_vec())
     });
     assert_same("version 11 of packets", include_str!("../../../samples/packets-11.txt"), frames);
@@ -136,7 +134,6 @@ fn signals_of_version_14_keep_their_encoding() {
 #[test]
 fn packet_carries_messages_of_the_newest_version() {
     use crate::peers::packet::{Header, Packet};
-    use crate::peers::wire::{Content, decode_content, encode_packet};
 
     let (_, header) = each_variant::<Header>().remove(0);
     let mut count = 0;
@@ -188,7 +185,7 @@ fn commands_match_the_samples_of_each_version() {
 fn reply_omits_fields_that_the_receiver_does_not_support() {
     let mut left_out = 0;
     for (name, envelope) in each_variant::<Envelope>() {
-        let frame = encode_frame(&envelope);
+        let frame = encode_packet(&envelope.clone().into());
         let version = Protocol(u16::from_le_bytes([frame[4], frame[5]]));
         match in_version(&envelope, Protocol::V7) {
             Some((_, true)) if envelope.body.is_reply() => {

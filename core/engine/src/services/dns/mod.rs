@@ -372,9 +372,9 @@ impl Query {
         let mut records = Records::new(options, &self.question).of(self.datacenter.as_deref());
         if let Ok(response) = &mut reply
             && options.translates_addresses
-            && response.is_of_another(self.datacenter.as_deref(), &options.datacenter)
+            && response.is_from_other_datacenter(self.datacenter.as_deref(), &options.datacenter)
         {
-            response.use_outer_addresses();
+            response.use_wan_addresses();
             records = records.with_wan_addresses();
         }
         let is_old = |meta: &ReadMeta| self.consistency == Consistency::Stale && meta.last_contact > options.max_stale;

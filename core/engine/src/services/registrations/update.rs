@@ -29,10 +29,10 @@ impl Registrations {
     pub(crate) fn apply_update(
         &mut self,
         now: Instant,
-        id: &str,
         update: &ServiceUpdate,
         token: CallerToken<'_>,
     ) -> Result<Change, Error> {
+        let id = update.id.as_str();
         let old = self.registry.service(id).ok_or_else(|| Error::ServiceNotRegistered(id.to_owned()))?;
         let origin = old.origin;
         let configured = old.configured.clone();

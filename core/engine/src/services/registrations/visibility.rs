@@ -35,6 +35,7 @@ impl Registrations {
             Request::RegisterService(service) | Request::ReplaceService(service) => {
                 Item::Service(id_or_name(&service.id, &service.name))
             }
+            Request::UpdateService(update) => Item::Service(update.id.clone()),
             Request::DeregisterService { id } => Item::Service(id.clone()),
             Request::RegisterCheck(check) => Item::Check(id_or_name(&check.id, &check.name)),
             // Most updates are heartbeats, which should not pay for a copy.

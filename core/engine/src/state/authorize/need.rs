@@ -291,6 +291,7 @@ fn of_agent(request: &agent::Request) -> Need<'_> {
         | agent::Request::ServicesNamed(_)
         | agent::Request::ReplaceService(_)
         | agent::Request::RegisterService(_)
+        | agent::Request::UpdateService(_)
         | agent::Request::DeregisterService { .. }
         | agent::Request::RegisterCheck(_)
         | agent::Request::DeregisterCheck { .. }

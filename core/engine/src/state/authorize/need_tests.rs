@@ -67,6 +67,7 @@ fn the_agent() -> Vec<(Request, Need<'static>)> {
         (agent::Request::Services, Need::AgentToken),
         (agent::Request::Checks, Need::AgentToken),
         (agent::Request::RegisterService(Box::default()), Need::AgentToken),
+        (agent::Request::UpdateService(Box::default()), Need::AgentToken),
         (agent::Request::DeregisterService { id: text("s") }, Need::AgentToken),
         (agent::Request::RegisterCheck(Box::default()), Need::AgentToken),
         (agent::Request::DeregisterCheck { id: text("c") }, Need::AgentToken),

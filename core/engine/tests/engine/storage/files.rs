@@ -37,7 +37,7 @@ impl Files {
     }
 
     pub(crate) fn recover(&mut self) -> Result<Recovered, Failure<Infallible>> {
-        recovery::recover(self)
+        recovery::recover(self, None, usize::MAX)
     }
 }
 

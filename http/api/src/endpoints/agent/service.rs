@@ -3,7 +3,7 @@
 use http::StatusCode;
 use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::catalog::Service;
-use lictor_core::api::{Error, Extensions, Response, ServiceUpdate};
+use lictor_core::api::{Error, Response, ServiceUpdate};
 use lictor_core::registrations::Origin;
 use lictor_core::time::Duration;
 use serde::{Serialize, Serializer};
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::maintenance;
 use crate::definition;
-use crate::form::{ApiCall, Form, Parsed, Parsing, Shape, decoded, parsed, required, text};
+use crate::form::{Form, Parsing, Shape, decoded, parsed, required, text};
 use crate::response::{self, Refusal};
 use crate::types::ServiceJson;
 
@@ -68,22 +68,20 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
     let id = required(form.name, "Missing service ID")?;
     let update = decoded(&form.body()?, |fields| {
         fields.only(&[&["Tags", "AddTags", "RemoveTags", "Meta", "SetMeta", "RemoveMeta", "Weights"]]);
-        let mut update = ServiceUpdate::default();
-        update.tags = fields.texts("Tags");
-        update.add_tags = fields.texts("AddTags").unwrap_or_default();
-        update.remove_tags = fields.texts("RemoveTags").unwrap_or_default();
-        update.meta = fields.pairs("Meta");
-        update.set_meta = fields.pairs("SetMeta").unwrap_or_default();
-        update.remove_meta = fields.texts("RemoveMeta").unwrap_or_default();
+        let tags = fields.texts("Tags");
+        let add_tags = fields.texts("AddTags").unwrap_or_default();
+        let remove_tags = fields.texts("RemoveTags").unwrap_or_default();
+        let meta = fields.pairs("Meta");
+        let set_meta = fields.pairs("SetMeta").unwrap_or_default();
+        let remove_meta = fields.texts("RemoveMeta").unwrap_or_default();
         let weights = fields.object("Weights", |weights| {
             weights.only(&[&["Passing", "Warning"]]);
             ["Passing", "Warning"].map(|name| weights.has(name).then(|| weights.number(name)))
         });
-        [update.passing_weight, update.warning_weight] = weights.unwrap_or_default();
-        update
+        let [passing_weight, warning_weight] = weights.unwrap_or_default();
+        ServiceUpdate { id, tags, add_tags, remove_tags, meta, set_meta, remove_meta, passing_weight, warning_weight }
     })?;
-    let call = ApiCall::new(ServiceUpdate::request(id), None, Shape::Empty);
-    Ok(Parsed::Call(ApiCall { extensions: Extensions::default().with_service_update(update), ..call }))
+    form.call_here(Request::UpdateService(Box::new(update)), Shape::Empty)
 }
 
 pub(crate) fn deregister(form: Form<'_>) -> Parsing {

@@ -325,10 +325,9 @@ pub(super) async fn delete(visitor: Visitor<'_>, folder: &Key, seen: u64) -> Sub
     match current(visitor, folder.clone()).await {
         Ok(entries) if digest(&entries) == seen => {
             let parent = visitor.place.to(Page::Folder(folder_of(&folder.slice(..folder.len() - 1))));
-            let request = kv::Request::DeleteTree { prefix: folder.clone() };
-            match visitor.send_with_extensions(request.into()).await {
-                Ok((_, extensions)) if extensions.has_discarded_history() => forms::done(&parent, "discarded"),
-                Ok(_) => forms::done(&parent, "emptied"),
+            match visitor.delete_tree(folder.clone()).await {
+                Ok(true) => forms::done(&parent, "discarded"),
+                Ok(false) => forms::done(&parent, "emptied"),
                 Err(failure) => forms::failed(what, &failure),
             }
         }
