@@ -19,8 +19,8 @@ pub use error::Error;
 use hyper::{Method, StatusCode};
 #[doc(inline)]
 pub use lictor_agent::support::go::file_reason as go_file_reason;
+pub use lictor_api::go_json::go_boolean;
 use lictor_http::Connector;
-pub use lictor_http::parse::go_boolean;
 pub use options::{Agent, AgentOptions, CONNECTION_OPTIONS, Options};
 pub use process::{Runtime, not_ignored, until_interrupted};
 pub use refusal::Refusal;

@@ -7,7 +7,7 @@ use clap::builder::ArgAction;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command};
 pub(crate) use lictor_agent::support::go::number;
-pub(crate) use lictor_http::spelling::nearest;
+pub(crate) use lictor_core::spelling::nearest;
 
 use crate::client::go_boolean;
 use crate::missing::{self, MissingOption};

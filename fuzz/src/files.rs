@@ -5,6 +5,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use lictor_archive::{self as archive, consul};
 use lictor_core::api::acl::{Kind, Token};
 use lictor_core::id::{Index, Term};
 use lictor_core::raft::{Configuration, HardState, Position, SnapshotMeta};
@@ -13,7 +14,6 @@ use lictor_core::store::kv::{Command as Kv, Mode};
 use lictor_core::store::{Command, Store, acl, image};
 use lictor_core::wal::{Recovery, segment_name};
 use lictor_core::{snapshot as snapshots, wire};
-use lictor_http::archive::{self, consul};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 

@@ -2,9 +2,9 @@
 
 use std::str::from_utf8;
 
+use lictor_api::{definition, go_json};
 use lictor_core::acl::Policy;
 use lictor_core::{duration, hcl};
-use lictor_http::{definition, parse};
 
 /// Parses the input as ACL rules and as a duration, and checks that valid values survive a round trip.
 pub(crate) fn rules(input: &[u8]) {
@@ -39,7 +39,7 @@ pub(crate) fn definitions(input: &[u8]) {
             assert_eq!(config, Ok(rules), "what rules may have means the same in configurations");
         }
     }
-    if let Ok(value) = parse::value(input) {
+    if let Ok(value) = go_json::value(input) {
         let _ = definition::service(&value);
         let _ = definition::service_in_file(&value, false);
         let _ = definition::check(&value);

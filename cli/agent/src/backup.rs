@@ -7,11 +7,11 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lictor_archive as archive;
 use lictor_core::api::snapshot::Image;
 use lictor_core::api::{Call, Response, agent};
 use lictor_core::backup::{Clocks, Names, Save, Schedule};
 use lictor_core::status;
-use lictor_http::archive;
 use lictor_runtime::{Handle, NewFile};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

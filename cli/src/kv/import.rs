@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api_client::Op;
 use hyper::{Method, StatusCode};
-use lictor_http::kv_export;
+use lictor_api::kv_export;
 
 use super::{CommandError, normalized, put};
 use crate::client::{self, Client};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use lictor_api::timestamp;
 use lictor_core::duration;
-use lictor_http::timestamp;
 
 use super::CommandError;
 use super::selection::Selection;

@@ -7,8 +7,8 @@ use std::io::{BufReader, Seek as _};
 use std::time::Duration;
 
 use hyper::StatusCode;
+use lictor_archive::consul;
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
-use lictor_http::archive::consul;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

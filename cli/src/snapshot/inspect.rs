@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
+use lictor_archive::Meta;
+use lictor_archive::consul::LeftOut;
 use lictor_core::store::Store;
-use lictor_http::archive::Meta;
-use lictor_http::archive::consul::LeftOut;
 use serde_json::json;
 
 use super::summary::{self, Counts};

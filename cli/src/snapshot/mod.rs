@@ -13,10 +13,10 @@ use std::io::{self, BufReader, Seek as _};
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use lictor_archive as archive;
+use lictor_archive::consul::{self, LeftOut};
 use lictor_core::snapshot::{Decoder, Snapshot};
 use lictor_core::store::{Candidate, Store};
-use lictor_http::archive;
-use lictor_http::archive::consul::{self, LeftOut};
 
 use crate::client::go_file_reason;
 use crate::error::CommandError;

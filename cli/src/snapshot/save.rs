@@ -6,7 +6,7 @@ use std::io::{self, BufReader, IsTerminal as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use lictor_http::archive;
+use lictor_archive as archive;
 use lictor_runtime::NewFile;
 use serde_json::Value;
 

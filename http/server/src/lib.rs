@@ -57,11 +57,6 @@ mod watchers;
 pub use audit::AuditSink;
 pub use connection_limit::Connections;
 pub use hooks::Hooks;
-pub use lictor_api::timestamp;
-// These items are re-exported for compatibility, because earlier releases exposed them from this crate.
-pub use lictor_api::{TlsSettings, definition, go_json as parse, kv_export, path, reference};
-pub use lictor_archive as archive;
-pub use lictor_core::spelling;
 pub use listener::{Connector, Listener, listen, listen_unix, within_process};
 pub use options::{Options, UiOptions};
 pub use served::{MetricsBody, MetricsFormat, Served};

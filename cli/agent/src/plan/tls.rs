@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use lictor_api::TlsSettings;
 use lictor_core::auto_encrypt::Names;
-use lictor_http::TlsSettings;
 use lictor_runtime::tls::{CipherSuites, Files, MinVersion, Policy};
 
 use crate::settings::PartialConfig;

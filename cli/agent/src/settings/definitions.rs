@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use lictor_api::definition;
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::registrations::Origin;
-use lictor_http::definition;
 use serde_json::Value;
 
 use crate::settings::{Kind, wrong};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use lictor_core::api::exec::{NamedCommand, Parameter};
-use lictor_http::spelling::nearest;
+use lictor_core::spelling::nearest;
 use serde_json::{Map, Value};
 
 use crate::settings::{Kind, wrong};

@@ -1,6 +1,6 @@
 //! Classifies the keys of a configuration file as settings, ignored keys or unknown keys.
 
-use lictor_http::spelling::nearest;
+use lictor_core::spelling::nearest;
 use serde_json::{Map, Value};
 
 use super::kinds::wrong;

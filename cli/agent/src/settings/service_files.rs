@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
+use lictor_api::definition;
 use lictor_core::registrations::Origin;
-use lictor_http::definition;
 use serde_json::{Map, Value};
 
 use super::files::{self, Format};

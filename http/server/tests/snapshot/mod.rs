@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use lictor_archive as archive;
 use lictor_core::api::snapshot::{Image, Piece, Request, Step};
 use lictor_core::api::{self, Call, Error, Read, ReadMeta, Reply, Response};
 use lictor_core::id::{Index, Term};
 use lictor_core::raft::{Configuration, Position, SnapshotMeta};
 use lictor_core::store::Store;
-use lictor_http::{Options, archive};
+use lictor_http::Options;
 use lictor_test_require::sweep;
 use uuid::Uuid;
 
