@@ -256,8 +256,8 @@ impl Coalescer {
             Some(response) => response,
             None => {
                 stop_blocking(&mut question.call);
-                let list =
-                    if is_repeatable(&question.call) { self.list_of(question) } else { CacheEntry::new(question) };
+                let is_shared = is_repeatable(&question.call);
+                let list = if is_shared { self.list_of(question) } else { CacheEntry::new(question) };
                 let has_run = is_write && reply.is_ok();
                 let response = Box::pin(self.answer_long(list, arrived, Some(reply), client, share)).await;
                 if has_run && response.status() == StatusCode::SERVICE_UNAVAILABLE { lost_response() } else { response }
