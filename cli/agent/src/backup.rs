@@ -7,11 +7,11 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lictor_archive as archive;
 use lictor_core::api::snapshot::Image;
 use lictor_core::api::{Call, Response, agent};
 use lictor_core::backup::{Clocks, Names, Save, Schedule};
 use lictor_core::status;
-use lictor_http::archive;
 use lictor_runtime::{Handle, NewFile};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -132,7 +132,7 @@ impl Driver {
             let clocks = self.clocks();
             if self.schedule.needs_members(clocks, &self.agent.view())
                 && let Ok(Response::Members(members)) =
-                    self.agent.call(Call::new(agent::Request::Members { wan: false })).await
+                    self.agent.call(Call::new(agent::Request::Members { wan: false })).await.reply
             {
                 self.schedule.handle_members(clocks, &members);
                 let save = self.schedule.poll_save(self.clocks(), &self.agent.view());

@@ -6,7 +6,7 @@ use std::io::{self, BufReader, IsTerminal as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use lictor_http::archive;
+use lictor_archive as archive;
 use lictor_runtime::NewFile;
 use serde_json::Value;
 
@@ -200,14 +200,8 @@ impl PartialFile {
         for warning in archive::consul::export_warnings(&contents, datacenter) {
             complain!("Warning: {warning}.");
         }
-        archive::consul::write_for(
-            &contents,
-            term,
-            datacenter,
-            directory.unwrap_or(Path::new(".")),
-            converted.0.file(),
-        )
-        .map_err(|error| failed(error.to_string()))?;
+        archive::consul::write(&contents, term, datacenter, directory.unwrap_or(Path::new(".")), converted.0.file())
+            .map_err(|error| failed(error.to_string()))?;
         Ok(converted)
     }
 }

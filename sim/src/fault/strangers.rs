@@ -76,7 +76,7 @@ impl Fault for Stranger {
                     knows: config.protocol,
                     reads: config.protocol,
                 };
-                world.feed(to, Input::Message(envelope));
+                world.feed(to, Input::Packet(envelope.into()));
             }
         }
         Ok(())

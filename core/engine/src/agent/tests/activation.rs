@@ -41,7 +41,7 @@ impl Disk {
     }
 
     fn recover(&mut self) -> Recovered {
-        recovery::recover(&mut self.0).unwrap()
+        recovery::recover(&mut self.0, None, usize::MAX).unwrap()
     }
 
     /// Runs the server with `max_protocol` set to `protocol`, and writes a key.
