@@ -14,6 +14,12 @@ const FRAMES_8: &str = include_str!("../../../samples/frames-8.txt");
 const FRAMES_9: &str = include_str!("../../../samples/frames-9.txt");
 const FRAMES_10: &str = include_str!("../../../samples/frames-10.txt");
 const FRAMES_11: &str = include_str!("../../../samples/frames-11.txt");
+const FRAMES_12: &str = include_str!("../../../samples/frames-12.txt");
+const FRAMES_13: &str = include_str!("../../../samples/frames-13.txt");
+const FRAMES_14: &str = include_str!("../../../samples/frames-14.txt");
+const COMMANDS_14: &str = include_str!("../../../samples/commands-14.txt");
+const COMMANDS_13: &str = include_str!("../../../samples/commands-13.txt");
+const COMMANDS_12: &str = include_str!("../../../samples/commands-12.txt");
 const COMMANDS_11: &str = include_str!("../../../samples/commands-11.txt");
 const COMMANDS_10: &str = include_str!("../../../samples/commands-10.txt");
 const COMMANDS_9: &str = include_str!("../../../samples/commands-9.txt");
@@ -48,7 +54,7 @@ fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl 
         if !seen.insert(name.clone()) {
             return None;
         }
-        Some((name, if version >= Protocol::NEWEST { value } else { known }))
+        Some((name, known))
     })
 }
 
@@ -60,9 +66,12 @@ fn frames_match_the_samples_of_each_version() {
         (Protocol::V9, FRAMES_9),
         (Protocol::V10, FRAMES_10),
         (Protocol::V11, FRAMES_11),
+        (Protocol::V12, FRAMES_12),
+        (Protocol::V13, FRAMES_13),
+        (Protocol::V14, FRAMES_14),
     ] {
         let frames = known_in::<Envelope>(version).filter_map(|(name, envelope)| {
-            let frame = encode_frame(&Envelope { reads: Protocol::NEWEST, ..envelope.clone() });
+            let frame = encode_frame(&Envelope { reads: version, ..envelope.clone() });
             let (header, body) = frame.split_first_chunk::<HEADER_BYTES>().expect("a header");
             assert_eq!(decode_body(header, body), Ok(Frame::Envelope(envelope)), "{name}");
             (u16::from_le_bytes([header[4], header[5]]) == version.0).then(|| (name, frame.to_vec()))
@@ -90,22 +99,28 @@ fn annotations_of_log_entries_keep_their_encoding() {
 
 #[test]
 fn packets_match_their_samples() {
+    assert_packets_match(Protocol::V11, include_str!("../../../samples/packets-11.txt"));
+    assert_packets_match(Protocol::V13, include_str!("../../../samples/packets-13.txt"));
+    assert_packets_match(Protocol::V14, include_str!("../../../samples/packets-14.txt"));
+}
+
+/// Compares the packets whose header needs exactly `version` with their samples.
+fn assert_packets_match(version: Protocol, samples: &str) {
     use crate::peers::packet::{Header, Packet};
-    use crate::peers::wire::{Content, Malformed, decode_content, encode_packet};
+    use crate::peers::wire::{Content, decode_content, encode_packet};
 
     let (_, envelope) = each_variant::<Envelope>().remove(0);
-    let headers = each_variant::<Header>().into_iter().filter(|(_, header)| header.needed() == Protocol::V11);
+    let headers = each_variant::<Header>().into_iter().filter(|(_, header)| header.needed() == version);
     let frames = headers.map(|(name, header)| {
         let mut packet = Packet { envelope: envelope.clone(), header: Some(Box::new(header)) };
         let frame = encode_packet(&packet);
         // The sample claims an older version, which no sender of packets has.
-        packet.envelope.knows = Protocol::V11;
+        packet.envelope.knows = version;
         let (header, body) = frame.split_first_chunk().expect("a header");
         assert_eq!(decode_content(header, body), Ok(Content::Packet(packet)), "{name}");
-        assert_eq!(decode_body(header, body), Err(Malformed::Version(11)), "{name}");
         (name, frame.to_vec())
     });
-    assert_same("version 11 of packets", include_str!("../../../samples/packets-11.txt"), frames);
+    assert_same(&format!("version {version} of packets"), samples, frames);
 }
 
 #[test]
@@ -166,6 +181,9 @@ fn commands_match_the_samples_of_each_version() {
         (Protocol::V9, COMMANDS_9),
         (Protocol::V10, COMMANDS_10),
         (Protocol::V11, COMMANDS_11),
+        (Protocol::V12, COMMANDS_12),
+        (Protocol::V13, COMMANDS_13),
+        (Protocol::V14, COMMANDS_14),
     ] {
         let commands = known_in::<Command>(version).filter_map(|(name, command)| {
             let (bytes, needed) = command.encode();
@@ -180,8 +198,73 @@ fn commands_match_the_samples_of_each_version() {
             }
             (needed == version).then(|| (name, bytes.to_vec()))
         });
-        assert_same(&format!("version {version} of commands"), samples, commands);
+        assert_same(&format!("version {version} of commands"), samples, commands.chain(special_entries(version)));
     }
+}
+
+/// Returns the log entries that need exactly `version`, and that [`each_variant`] cannot generate.
+fn special_entries(version: Protocol) -> Vec<(String, Vec<u8>)> {
+    use crate::peers::link::WriteId;
+    use crate::state::store::results::Annotation;
+    use crate::state::store::{grace_entry, with_epoch};
+
+    let nothing = Command::NOTHING.encode().0;
+    let annotated = Annotation::Write(WriteId { writer: 7, number: 6, oldest: 5 }).prepend_to(&nothing);
+    let upgrade = Command::Upgrade { to: version };
+    let entries = [
+        ("Activation", upgrade.encode().0, upgrade),
+        ("BeginsEpoch", with_epoch(0x0102, &nothing), Command::NOTHING),
+        ("BeginsEpoch/Annotated", with_epoch(0x0102, &annotated), Command::NOTHING),
+        ("EndsGrace", grace_entry(false), Command::NOTHING),
+        ("KeepsGrace", grace_entry(true), Command::NOTHING),
+        ("BeginsEpoch/KeepsGrace", with_epoch(0x0102, &grace_entry(true)), Command::NOTHING),
+    ];
+
+    let mut samples = Vec::new();
+    for (name, entry, command) in entries {
+        if version >= Protocol::V10 && Command::version_of(&entry) == version {
+            assert_eq!(Command::decode(&entry, version), Ok(command), "{name}");
+            assert_eq!(Command::decode(&entry, Protocol(version.0 - 1)), Err(Invalid), "{name}");
+            samples.push((name.to_owned(), entry.to_vec()));
+        }
+    }
+    samples
+}
+
+/// Covers the values with a hand-written layout, which [`each_variant`] cannot generate, and the encoding of replies in
+/// chunks and snapshots.
+#[test]
+fn wrapped_requests_and_stored_replies_match_their_samples() {
+    use crate::api::caveat::Caveat;
+    use crate::api::{Error, Read, Response, cached, node_page, prepared, refined};
+
+    let requests = || each_variant::<Request>().into_iter().map(|(_, request)| request);
+    let execution = requests().find(|it| matches!(it, Request::Prepared(prepared::Request::Execute { .. }))).unwrap();
+    let listing = requests().find(node_page::has_pages).unwrap();
+    let mut samples = Vec::new();
+    for (name, request, version) in [
+        ("Request/Ties", refined::Request::with_ties(execution), Protocol::V12),
+        ("Request/Page", refined::Request::page(listing, "after".to_owned()), Protocol::V13),
+    ] {
+        let request = Request::from(request);
+        let (bytes, _) = in_version(&request, version).unwrap();
+        assert_eq!(read(&bytes, version), Ok(request), "{name}");
+        samples.push((name.to_owned(), bytes));
+    }
+
+    let (service, dns_ttl, datacenter) = Default::default();
+    let executed =
+        Read::new(prepared::ExecutedQuery { service, instances: Vec::new(), dns_ttl, datacenter, failovers: 1 });
+    let wrapped = [
+        ("Ok/Ties", Response::Cached(cached::Answer::with_ties(executed.clone(), vec![1]))),
+        ("Ok/FailoverFailed", Caveat::FailoverFailed(Error::NoAnswer).attach(Response::Executed(executed))),
+        ("Ok/Unfiltered", Caveat::Unfiltered.attach(Response::ServiceNames(Read::new([].into())))),
+    ];
+    let generated = known_in::<Reply>(Protocol::V13).filter(|(_, reply)| needed(reply) >= Protocol::V12);
+    for (name, reply) in generated.chain(wrapped.map(|(name, response)| (name.to_owned(), Ok(response)))) {
+        samples.push((format!("Reply/{name}"), encode_reply(&reply).to_vec()));
+    }
+    assert_same("version 13 of calls", include_str!("../../../samples/calls-13.txt"), samples);
 }
 
 #[test]

@@ -605,6 +605,9 @@ impl fmt::Debug for Store {
 }
 
 #[cfg(test)]
+mod replay_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

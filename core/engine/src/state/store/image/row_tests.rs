@@ -11,7 +11,9 @@ use crate::coordinate::Coordinate;
 use crate::id::SessionId;
 use crate::protocol::Protocol;
 use crate::state::store::catalog::Name;
+use crate::state::store::history::Stamp;
 use crate::state::store::image::frame;
+use crate::state::store::results::Outcome;
 
 const V7: Protocol = Protocol::V7;
 use crate::time::Duration;
@@ -193,4 +195,89 @@ fn rows_match_the_version_1_samples() {
     for (row, (name, bytes)) in rows().zip(lictor_samples::read(samples)) {
         assert_eq!(Row::decode(V7, &mut &bytes[..]).as_ref(), Ok(&row), "{name}");
     }
+}
+
+/// Returns a value whose strings, lists and options are all filled.
+fn filled<T: Clone + serde::de::DeserializeOwned>() -> Cow<'static, T> {
+    Cow::Owned(lictor_samples::value_of_each_variant().remove(0))
+}
+
+/// Returns the rows that the base version lacks or stores in part, each with the first version that has its kind.
+fn later_rows() -> Vec<(Protocol, Row<'static>)> {
+    let check = Check { definition: None, ..filled::<Check>().into_owned() };
+    let replica = Replica { cursor: filled().into_owned(), index: Index(3), is_complete: true };
+
+    let seconds = Duration::from_secs;
+    let key = b"key";
+    let event = Event { index: Index(4), stamp: Stamp { time: Some(seconds(5)), accessor: Some(ID) } };
+    let gaps = vec![Gap { after: Index(2), before: Index(3) }];
+    let Some(Row::Entry { entry }) = kv_rows().into_iter().find(|row| row.kind() == Kind::Entry) else { panic!() };
+
+    let replied = Outcome::Replied { reply: "reply".into(), has_discarded_history: true };
+    let results = (5..).zip([Outcome::Done, Outcome::Cancelled, Outcome::Unknown, replied]).collect();
+    let writer = Writer { last: Index(3), floor: 4, results };
+
+    vec![
+        (V7, Row::Session { session: filled() }),
+        (V7, Row::Check { check: Cow::Owned(check) }),
+        (V7, Row::CheckDefinition { node: "n", id: "c", definition: filled() }),
+        (V7, Row::Query { query: filled() }),
+        (V7, Row::Token { token: filled() }),
+        (Protocol::V9, Row::Acl { reset_index: Index(1), policies_changed: Index(2) }),
+        (Protocol::V9, Row::Policy { policy: filled() }),
+        (Protocol::V9, Row::Role { role: filled() }),
+        (Protocol::V10, Row::RecordTombstone { index: Index(1), key }),
+        (Protocol::V10, Row::Replica { replica: Cow::Owned(replica) }),
+        (Protocol::V10, Row::Auth { changed: Index(1) }),
+        (Protocol::V10, Row::AuthMethod { method: filled() }),
+        (Protocol::V10, Row::BindingRule { rule: filled() }),
+        (Protocol::V10, Row::HistoryPrefix { prefix: key, settings: *filled(), since: Index(1), gaps }),
+        (Protocol::V10, Row::HistoryBase { key, event, is_purged: true }),
+        (Protocol::V10, Row::HistoryChange { key, event, previous: Some(entry) }),
+        (Protocol::V10, Row::ExpiryClock { time: seconds(1), changed: Index(2) }),
+        (Protocol::V10, Row::Expiry { deadline: seconds(1), ttl: seconds(2), expires_after: Some(seconds(3)), key }),
+        (Protocol::V11, Row::HistoryMarks { prefix: key, marks: vec![Mark { index: Index(1), clock: seconds(2) }] }),
+        (Protocol::V11, Row::Results { has_dropped_writers: true }),
+        (Protocol::V11, Row::Writer { id: 2, writer: Cow::Owned(writer) }),
+        (Protocol::V12, Row::Epoch { start: Index(1), id: 2 }),
+        (Protocol::V12, Row::Quota { has_grace: true }),
+        (Protocol::V13, Row::KeptQuotaGrace { is_kept: true }),
+        (Protocol::V13, Row::SoftLimits { only_warn: true }),
+    ]
+}
+
+/// A row has a sample for its first version, and for each version that changes its encoding.
+#[test]
+fn rows_match_the_samples_of_later_versions() {
+    let encode = |row: &Row<'_>, version| {
+        let mut bytes = Vec::new();
+        row.encode(version, &mut bytes);
+        bytes
+    };
+    let base_rows = kv_rows().into_iter().chain(catalog_rows()).chain(query_and_token_rows());
+    let rows: Vec<_> = base_rows.map(|row| (V7, row)).chain(later_rows()).collect();
+
+    let mut samples = Vec::new();
+    for version in (Protocol::V8.0..=Protocol::V14.0).map(Protocol) {
+        for (number, (first, row)) in rows.iter().enumerate().filter(|(_, (first, _))| *first <= version) {
+            let name = format!("{version}: {number} {:?}", row.kind());
+            let bytes = encode(row, version);
+            let decoded = Row::decode(version, &mut &bytes[..]).unwrap_or_else(|bad| panic!("{name}: {bad:?}"));
+            assert_eq!(encode(&decoded, version), bytes, "{name}");
+            if version == Protocol::V14 {
+                assert_eq!(&decoded, row, "{name}");
+            }
+
+            if *first == version || bytes != encode(row, Protocol(version.0 - 1)) {
+                samples.push((name, bytes));
+            }
+        }
+
+        let mut chunk = vec![0; frame::HEADER_BYTES];
+        rows[0].1.encode(version, &mut chunk);
+        frame::Header::seal(version, 7, &mut chunk);
+        samples.push((format!("{version}: a chunk"), chunk));
+    }
+    let recorded = include_str!("../../../../samples/snapshot-8-to-14.txt");
+    lictor_samples::assert_same("a later version of snapshots", recorded, samples);
 }
