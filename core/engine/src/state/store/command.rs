@@ -10,7 +10,8 @@ use lictor_base::codec::Invalid;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{acl, expiry, history, kv, layout, prepared, txn, v1};
+use super::legacy::v1;
+use super::{acl, expiry, history, kv, layout, prepared, txn};
 use crate::api::acl::Change;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::coordinate::NodeCoordinate;

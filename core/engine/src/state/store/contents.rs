@@ -4,7 +4,7 @@
 use super::catalog::{Catalog, Name};
 use super::prepared::Queries;
 use super::rows::Fields;
-use super::{Store, acl, kv};
+use super::{Store, acl, kv, legacy};
 use crate::api::acl::{AuthMethod, BindingRule, Policy, Role, Token};
 use crate::api::catalog::{Check, Node, Service};
 use crate::api::coordinate::NodeCoordinate;
@@ -14,7 +14,6 @@ use crate::api::prepared::Query;
 use crate::api::session::Session;
 use crate::id::Index;
 use crate::peers::layout;
-use crate::protocol::Protocol;
 
 /// The reason why a `Contents` value cannot be converted to a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -119,7 +118,7 @@ impl Contents {
             *store.tokens = acl::Tokens::with_totals(index, Index(0));
         }
         if has_policies {
-            store.protocol = store.protocol.max(Protocol::V9);
+            store.protocol = store.protocol.max(legacy::OLDEST_WITH_POLICIES);
             store.tokens.load_totals(self.reset_index, index)?;
         }
         self.policies.sort_unstable_by_key(|policy| policy.id);
@@ -129,7 +128,7 @@ impl Contents {
         self.tokens.sort_unstable_by(|a, b| a.id.cmp(&b.id));
         self.tokens.into_iter().try_for_each(|token| store.tokens.load(token))?;
         if has_auth {
-            store.protocol = store.protocol.max(Protocol::V10);
+            store.protocol = store.protocol.max(legacy::OLDEST_WITH_AUTH_METHODS);
             store.tokens.load_auth_totals(index)?;
         }
         self.auth_methods.sort_unstable_by(|a, b| a.name.cmp(&b.name));

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 
+use super::legacy::v1;
 use super::results::Annotation;
-use super::{Command, QuotaGrace, Store, acl, expiry, kv, prepared, txn, v1};
+use super::{Command, QuotaGrace, Store, acl, expiry, kv, prepared, txn};
 use crate::api::acl::KeyUrl;
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
 use crate::peers::link::WriteId;

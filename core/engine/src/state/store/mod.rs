@@ -55,6 +55,7 @@ pub mod history;
 pub mod image;
 pub mod kv;
 mod layout;
+mod legacy;
 mod lock;
 mod paging;
 pub mod prepared;
@@ -69,7 +70,6 @@ mod size;
 mod table;
 mod tombstone;
 pub mod txn;
-mod v1;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -253,7 +253,7 @@ impl Store {
             Command::Acl(command) => self.change_tokens(index, command),
             Command::Restore { id, step } => self.apply_restore(id, step),
             Command::Upgrade { to } => {
-                if self.protocol < Protocol::V9 && to >= Protocol::V10 {
+                if legacy::upgrade_assumes_acl_bootstrap(self.protocol, to) {
                     self.tokens.assume_bootstrapped(self.restored_at);
                 }
                 self.suspend_quota_at_upgrade(to);
@@ -286,7 +286,10 @@ impl Store {
     /// Detects whether registering `node` is a rename. If so, returns the stored node, which has the same ID but
     /// another name. A node that runs an agent is never renamed this way, because gossip manages it.
     pub(crate) fn renamed_by(&self, node: &Node) -> Option<&Arc<Node>> {
-        if self.protocol < Protocol::V9 || self.node(&node.name).is_some() || Uuid::try_parse(&node.id).is_err() {
+        if !legacy::renames_nodes(self.protocol)
+            || self.node(&node.name).is_some()
+            || Uuid::try_parse(&node.id).is_err()
+        {
             return None;
         }
         self.nodes().find(|known| {
@@ -509,7 +512,7 @@ impl Store {
     /// Returns the autopilot settings as shown to clients. From [`Protocol::V9`] on, the default settings have index 1,
     /// because clients treat 0 as no index.
     pub(crate) fn shown_autopilot(&self) -> Autopilot {
-        let first = Index(u64::from(self.protocol >= Protocol::V9));
+        let first = Index(u64::from(legacy::default_autopilot_has_index(self.protocol)));
         let Autopilot { create_index, modify_index, .. } = self.autopilot;
         Autopilot {
             create_index: create_index.max(first),
@@ -603,9 +606,6 @@ impl fmt::Debug for Store {
             .finish_non_exhaustive()
     }
 }
-
-#[cfg(test)]
-mod replay_tests;
 
 #[cfg(test)]
 mod tests {

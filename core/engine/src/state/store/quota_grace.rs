@@ -6,7 +6,7 @@
 //! Protocol 13 makes the default quota follow soft memory limits too. An upgrade must not lower an enforced quota, so
 //! those limits only cause warnings for older data.
 
-use super::Store;
+use super::{Store, legacy};
 use crate::id::Index;
 use crate::protocol::Protocol;
 
@@ -26,30 +26,32 @@ impl Store {
     /// Suspends the default quota if an upgrade to `to` introduces it.
     pub(super) fn suspend_quota_at_upgrade(&mut self, to: Protocol) {
         // A new cluster leaves the base protocol before it stores a key.
-        let has_history = self.protocol > Protocol::V7 || self.kv.changed() > Index(0);
-        if self.protocol < Protocol::V12 && to >= Protocol::V12 && has_history {
+        let has_history = legacy::was_upgraded(self.protocol) || self.kv.changed() > Index(0);
+        let introduces = |rule: fn(Protocol) -> bool| !rule(self.protocol) && rule(to);
+        if introduces(legacy::has_default_quota) && has_history {
             self.quota_grace = QuotaGrace::Undecided;
         }
-        self.predates_soft_limits |= self.protocol < Protocol::V13 && to >= Protocol::V13 && has_history;
+        self.predates_soft_limits |= introduces(legacy::quota_has_soft_limits) && has_history;
     }
 
     /// Suspends the default quota if `image`, which is being restored, was not subject to it.
     pub(super) fn suspend_quota_at_restore(&mut self, image: &Self) {
-        if self.protocol >= Protocol::V13 && self.quota_grace == QuotaGrace::Ended && !image.enforces_default_quota() {
+        let is_newly_limited = self.quota_grace == QuotaGrace::Ended && !image.enforces_default_quota();
+        if is_newly_limited && legacy::restore_suspends_quota(self.protocol) {
             self.quota_grace = QuotaGrace::Undecided;
         }
         // A cluster that is rebuilt from a backup keeps the quota under which the data has grown.
         let had_higher_quota = image.enforces_default_quota() && !image.follows_soft_limits();
-        self.predates_soft_limits |= self.protocol >= Protocol::V13 && had_higher_quota;
+        self.predates_soft_limits |= legacy::quota_has_soft_limits(self.protocol) && had_higher_quota;
     }
 
     /// Returns whether soft memory limits lower the default quota.
     pub(crate) fn follows_soft_limits(&self) -> bool {
-        self.protocol >= Protocol::V13 && !self.predates_soft_limits
+        legacy::quota_has_soft_limits(self.protocol) && !self.predates_soft_limits
     }
 
     /// Returns whether the default quota refuses writes to this store.
     pub(crate) fn enforces_default_quota(&self) -> bool {
-        self.protocol >= Protocol::V12 && self.quota_grace == QuotaGrace::Ended
+        legacy::has_default_quota(self.protocol) && self.quota_grace == QuotaGrace::Ended
     }
 }

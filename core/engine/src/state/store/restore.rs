@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::image::{Damaged, Decoder};
 use super::table::after;
-use super::{Applied, Store, StoreChange};
+use super::{Applied, Store, StoreChange, legacy};
 use crate::api::snapshot::{Step, generation_of};
 use crate::api::storage::Sizes;
 use crate::api::{Error, Response};
@@ -177,7 +177,7 @@ impl Store {
         if image.visible_index().max(min_index) >= MAX_INDEX {
             return None;
         }
-        let protocol = image.protocol.max(Protocol::V11);
+        let protocol = image.protocol.max(legacy::OLDEST_BOOTSTRAPPED);
         let mut store = Self { applied: Index(1), shift: min_index.0, protocol, ..Self::default() };
         store.replace_with_image(id, image);
         Some(store)
@@ -221,11 +221,12 @@ impl Store {
 
     pub(super) fn apply_restore(&mut self, id: Uuid, step: Step) -> Applied {
         let mut changes = Vec::new();
+        let is_overtaken = generation_of(id).is_some_and(|seen| seen < self.restored_at);
         let done = match step {
             // This restore has already completed, so the step is a delayed duplicate from a retry. Applying the steps
             // again would undo all writes since the restore.
-            _ if self.restored == Some(id) && self.protocol >= Protocol::V9 => Ok(()),
-            _ if self.protocol >= Protocol::V10 && generation_of(id).is_some_and(|seen| seen < self.restored_at) => {
+            _ if self.restored == Some(id) && legacy::ignores_repeated_restore(self.protocol) => Ok(()),
+            _ if is_overtaken && legacy::checks_restore_condition(self.protocol) => {
                 Err(Error::Invalid(OVERTAKEN.to_owned()))
             }
             Step::Piece { number, bytes } => self.stage(id, number, &bytes),
@@ -315,7 +316,7 @@ impl Store {
         self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();
         let former = std::mem::replace(&mut self.kv, kv.restored(at));
-        if self.protocol >= Protocol::V10 {
+        if legacy::restore_keeps_lock_delays(self.protocol) {
             self.kv.inherit_delays(at, &former, self.sessions.iter().map(|session| &**session));
         }
         self.history = history.restored(image_index, at, &self.history);

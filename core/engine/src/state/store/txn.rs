@@ -23,7 +23,7 @@ use super::copy_on_write::CopyOnWrite;
 use super::kv::{self, Mode, Refusal, Table};
 use super::rows::{Fields, Row};
 use super::session::Sessions;
-use super::{Applied, QueryResult, Store, StoreChange, done};
+use super::{Applied, QueryResult, Store, StoreChange, done, legacy};
 use crate::api::kv::{Entry, Key};
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, OpError, OpResult, Outcome, Verb};
 use crate::api::{Error, Response};
@@ -153,8 +153,7 @@ impl Store {
             written.flat_map(|node| self.sessions.of_node(&node).collect::<Vec<_>>()).collect();
         let deletes_by_id =
             |op: &Op| matches!(op, Op::Catalog(op) if op.verb != CatalogVerb::Get && op.record.node().is_empty());
-        // Earlier protocol versions do not end the sessions of a node that is deleted by its ID.
-        if self.protocol >= Protocol::V10 && ops.iter().any(deletes_by_id) {
+        if legacy::deletion_by_id_ends_sessions(self.protocol) && ops.iter().any(deletes_by_id) {
             affected.extend(self.sessions.iter().map(|session| session.id));
         }
         let mut draft = Draft::of(self, index);

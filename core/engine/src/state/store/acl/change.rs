@@ -12,7 +12,7 @@ use crate::api::acl::{
 use crate::api::{Error, Read, ReadMeta, Reply, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
-use crate::state::store::{Applied, Store};
+use crate::state::store::{Applied, Store, legacy};
 use crate::time::Duration;
 
 /// The maximum number of expired tokens that one command removes.
@@ -91,7 +91,7 @@ impl Stamp {
 impl Store {
     /// Applies a change to tokens, policies or roles.
     pub(in crate::state::store) fn change_tokens(&mut self, index: Index, command: Command) -> Applied {
-        if self.protocol >= Protocol::V9 {
+        if legacy::stores_reset_index(self.protocol) {
             // Store the reset index now, because this change may delete the token from which it is derived.
             self.tokens.reset_index = self.reset_index();
         }
@@ -305,7 +305,8 @@ impl Writer<'_> {
         if id == GLOBAL_MANAGEMENT {
             return Some("global-management");
         }
-        (id == GLOBAL_READ_ONLY && self.protocol >= Protocol::V12).then_some("builtin/global-read-only")
+        (id == GLOBAL_READ_ONLY && legacy::protects_read_only_policy(self.protocol))
+            .then_some("builtin/global-read-only")
     }
 
     /// Rejects changes to a built-in policy, except to its name and description.
@@ -349,7 +350,7 @@ impl Writer<'_> {
 
     /// Records the deletion of a policy or role, if it existed.
     fn note_deleted(&mut self, existed: bool, key: &RecordKey) {
-        if existed && self.protocol >= Protocol::V10 {
+        if existed && legacy::tracks_acl_changes(self.protocol) {
             self.tables.add_record_tombstone(key, self.index);
         }
         self.note_policies(existed);

@@ -20,7 +20,7 @@ use crate::api::{Error, Read, Response};
 use crate::id::Index;
 use crate::peers::layout::{Layout, Writer};
 use crate::protocol::Protocol;
-use crate::state::store::{QueryResult, Store};
+use crate::state::store::{QueryResult, Store, legacy};
 
 /// The row and byte limits of an ACL replication page. A page may exceed a limit, but only by one record or by the
 /// changes from one log entry.
@@ -208,7 +208,7 @@ impl Store {
         let is_covered = from.deleted >= self.tokens.tombstones.floor()
             && [from.deleted, from.policies, from.roles, from.tokens].iter().all(|index| known.contains(index));
         let full_copy = Cursor { scan: Some(RecordKey::Policy(Uuid::nil())), ..cursor_at(newest) };
-        let reply = if self.protocol >= Protocol::V10 {
+        let reply = if legacy::tracks_acl_changes(self.protocol) {
             let start = if is_covered { from.clone() } else { full_copy };
             Ok(Response::AclChanges(Read::new(Box::new(self.tokens.page(from, start, newest)))))
         } else {

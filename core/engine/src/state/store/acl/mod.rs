@@ -48,10 +48,10 @@ pub(crate) use replica::ReplicaMark;
 use rules::TokenRow;
 pub(crate) use rules::{Scope, authority_of, flaw_of};
 
-use super::Store;
 use super::size::Count;
 use super::table::after;
 use super::tombstone::Tombstones;
+use super::{Store, legacy};
 use crate::api::Error;
 use crate::api::acl::{ANONYMOUS, GLOBAL_MANAGEMENT, Kind, Link, Policy, RecordKey, Role, Token, is_built_in};
 use crate::id::Index;
@@ -240,7 +240,7 @@ impl Tokens {
         if before.replica.is_some() {
             return before.clone().with_own_records_of(&self, index);
         }
-        let reset_index = if active_protocol >= Protocol::V9 {
+        let reset_index = if legacy::stores_reset_index(active_protocol) {
             self.bootstrapped_at().max(before.bootstrapped_at())
         } else {
             Index(0)

@@ -11,6 +11,7 @@ use crate::api::coordinate::NodeCoordinate;
 use crate::api::health::CRITICAL;
 use crate::id::Index;
 use crate::protocol::Protocol;
+use crate::state::store::legacy;
 
 /// The topics that a command has changed.
 pub(in crate::state::store) type Topics = BTreeSet<CatalogTopic>;
@@ -166,7 +167,8 @@ impl Catalog {
         }
         // Check listings include the tags of each check's service.
         let tags = |service: &Service| service.tags.clone().unwrap_or_default();
-        if active_protocol >= Protocol::V9 && previous.is_some_and(|previous| tags(previous) != tags(&service)) {
+        let has_new_tags = previous.is_some_and(|previous| tags(previous) != tags(&service));
+        if has_new_tags && legacy::tags_change_check_listings(active_protocol) {
             row.check_ids_of(&id).for_each(|check| self.add_check_topics(node, &row.checks[check], topics));
         }
         add_service_topics(node, &Name::of(&service.name), topics);

@@ -8,24 +8,24 @@ use crate::id::Index;
 /// A registration whose checks have no definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    pub(super) node: Node,
-    pub(super) service: Option<Service>,
-    pub(super) checks: Vec<Check>,
+    pub(in crate::state::store) node: Node,
+    pub(in crate::state::store) service: Option<Service>,
+    pub(in crate::state::store) checks: Vec<Check>,
 }
 
 /// A check without a definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    pub(super) node: String,
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) status: String,
-    pub(super) notes: String,
-    pub(super) output: String,
-    pub(super) service_id: String,
-    pub(super) service_name: String,
-    pub(super) create_index: Index,
-    pub(super) modify_index: Index,
+    pub(in crate::state::store) node: String,
+    pub(in crate::state::store) id: String,
+    pub(in crate::state::store) name: String,
+    pub(in crate::state::store) status: String,
+    pub(in crate::state::store) notes: String,
+    pub(in crate::state::store) output: String,
+    pub(in crate::state::store) service_id: String,
+    pub(in crate::state::store) service_name: String,
+    pub(in crate::state::store) create_index: Index,
+    pub(in crate::state::store) modify_index: Index,
 }
 
 impl From<Registration> for catalog::Registration {

@@ -25,8 +25,8 @@ use crate::state::store::image::{Decoder, Encoder};
 use crate::state::store::{Command, Contents, Store, grace_entry, kv, txn};
 use crate::time::Duration;
 
-const LOGS: &str = include_str!("../../../samples/replay-logs.txt");
-const STORES: &str = include_str!("../../../samples/replay-stores.txt");
+const LOGS: &str = include_str!("../../../../samples/replay-logs.txt");
+const STORES: &str = include_str!("../../../../samples/replay-stores.txt");
 
 const ID: Uuid = Uuid::from_u128(7);
 const OTHER_ID: Uuid = Uuid::from_u128(8);
