@@ -46,25 +46,6 @@ impl Raft {
         self.unfit_to_lead
     }
 
-    /// The former name of [`set_unfit_to_lead`](Self::set_unfit_to_lead).
-    #[deprecated(note = "use `set_unfit_to_lead`")]
-    pub const fn set_hampered(&mut self, hampered: bool) {
-        self.set_unfit_to_lead(hampered);
-    }
-
-    /// The former name of [`is_unfit_to_lead`](Self::is_unfit_to_lead).
-    #[deprecated(note = "use `is_unfit_to_lead`")]
-    #[must_use]
-    pub const fn is_hampered(&self) -> bool {
-        self.is_unfit_to_lead()
-    }
-
-    /// The former name of [`transfer_if_unfit_to_lead`](Self::transfer_if_unfit_to_lead).
-    #[deprecated(note = "use `transfer_if_unfit_to_lead`")]
-    pub fn hand_over_if_hampered(&mut self) -> Option<PeerId> {
-        self.transfer_if_unfit_to_lead()
-    }
-
     /// Starts a leadership transfer if this leader is unfit to lead and another voter has reported being fit. Returns
     /// the target of the transfer.
     pub fn transfer_if_unfit_to_lead(&mut self) -> Option<PeerId> {

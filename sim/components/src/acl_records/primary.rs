@@ -167,16 +167,14 @@ impl Primary {
 
     /// Checks the results of `List`, `Info` and `Resolve` for one token. The legacy API uses the first two requests,
     /// and other agents use the third.
-    #[allow(deprecated, reason = "the deprecated result types must keep working")]
     fn check_token(&self, id: &str) -> CheckOutcome {
-        let read = |request: &Request| match self.store.query(request) {
-            Some(lictor_core::store::Answer { index, changed, body }) => match body {
-                lictor_core::store::Body::Tokens(ref tokens) if body.is_empty() == tokens.is_empty() => {
-                    (index, changed, Some(tokens.clone()))
-                }
-                _ => (index, changed, body.is_empty().then(Vec::new)),
-            },
-            None => (Index(0), Index(0), None),
+        // The tokens are `None` if the sender's version is current.
+        let read = |request: &Request| match self.store.read(request) {
+            Some(QueryResult { index, changed, reply: Ok(Response::Tokens(read)) }) => {
+                (index, changed, Some(read.value))
+            }
+            Some(QueryResult { index, changed, reply: Ok(Response::TokenUnchanged) }) => (index, changed, None),
+            _ => (Index(0), Index(0), None),
         };
         let (options, (index, changed)) = (ReadOptions::default, self.indexes_of(id));
         let (listed_at, _, listed) = read(&Request::List { read: options() });

@@ -1,39 +1,34 @@
-//! Checks two conversions of a read's result: the translation to WAN addresses, and the conversion to the deprecated
-//! result types of release 0.1.0.
-
-#![allow(deprecated, reason = "the deprecated result types must keep working")]
+//! Checks the properties of a read's result, and its translation to WAN addresses.
 
 use std::sync::Arc;
 
 use lictor_core::api::catalog::{Node, Service};
 use lictor_core::api::{Error, Response};
-use lictor_core::store::{Answer, Body, QueryResult, Store, StoreQuery};
+use lictor_core::store::{QueryResult, Store, StoreQuery};
 
 use super::same;
 use crate::harness::CheckOutcome;
 
-/// Checks that a query's result converts correctly to WAN addresses and to the deprecated result types. `expected` is
-/// the result before conversion.
+/// Checks whether a query's result is empty, is long or shares rows, and its translation to WAN addresses. `expected` is
+/// the result before the translation.
 pub(super) fn check(store: &Store, query: StoreQuery<'_>, expected: &QueryResult) -> CheckOutcome {
-    let (rows, body) = match expected.reply.clone() {
-        Ok(Response::KvEntries(read)) => (read.value.len(), Body::Entries(read.value)),
-        Ok(Response::KvKeys(read)) => (read.value.len(), Body::Keys(read.value)),
-        Ok(Response::Nodes(read)) => (read.value.len(), Body::Nodes(read.value)),
-        Ok(Response::ServiceNames(read)) => (read.value.len(), Body::ServiceNames(read.value)),
-        Ok(Response::Instances(read)) => (read.value.len(), Body::Instances(read.value)),
-        Ok(Response::NodeServices(read)) => (usize::from(read.value.is_some()), Body::NodeServices(read.value)),
-        Ok(Response::Checks(read)) => (read.value.len(), Body::Checks(read.value)),
-        Ok(Response::HealthOf(read)) => (read.value.len(), Body::HealthOf(read.value)),
-        Ok(Response::NodeCoordinates(read)) => (read.value.len(), Body::Coordinates(read.value)),
-        Ok(Response::Sessions(read)) => (read.value.len(), Body::Sessions(read.value)),
-        Ok(Response::Queries(read)) => (read.value.len(), Body::Queries(read.value)),
-        Ok(Response::Txn(outcome)) => (outcome.results.len(), Body::Txn(outcome)),
-        Err(Error::NoSuchQuery) => (0, Body::NoSuchQuery),
+    let rows = match &expected.reply {
+        Ok(Response::KvEntries(read)) => read.value.len(),
+        Ok(Response::KvKeys(read)) => read.value.len(),
+        Ok(Response::Nodes(read)) => read.value.len(),
+        Ok(Response::ServiceNames(read)) => read.value.len(),
+        Ok(Response::Instances(read)) => read.value.len(),
+        Ok(Response::NodeServices(read)) => usize::from(read.value.is_some()),
+        Ok(Response::Checks(read)) => read.value.len(),
+        Ok(Response::HealthOf(read)) => read.value.len(),
+        Ok(Response::NodeCoordinates(read)) => read.value.len(),
+        Ok(Response::Sessions(read)) => read.value.len(),
+        Ok(Response::Queries(read)) => read.value.len(),
+        Ok(Response::Txn(outcome)) => outcome.results.len(),
+        Err(Error::NoSuchQuery) => 0,
         other => unreachable!("the model does not return {other:?}"),
     };
-    same("tables/empty-result", &body, &(expected.is_empty(), body.is_empty()), &(rows == 0, rows == 0))?;
-    let answer = Answer { index: expected.index, changed: expected.changed, body };
-    same("tables/deprecated-result", &query, &store.query(query), &Some(answer))?;
+    same("tables/empty-result", &query, &expected.is_empty(), &(rows == 0))?;
 
     let Ok(response) = &expected.reply else { return Ok(()) };
     let mut translated = response.clone();

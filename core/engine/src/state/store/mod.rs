@@ -40,7 +40,6 @@
 //! of snapshot archives expect.
 
 pub mod acl;
-mod answer;
 mod backlog;
 pub mod catalog;
 pub(crate) mod changes;
@@ -84,8 +83,6 @@ use crate::coordinate::Coordinate;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 
-#[allow(deprecated)]
-pub use answer::{Answer, Body};
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
 pub(crate) use growth::Tier;

@@ -60,10 +60,8 @@ pub(super) struct Shift {
 }
 
 impl Call {
-    /// Calls the corresponding method of `raft`. If `uses_aliases` is true, calls the method's deprecated alias where
-    /// one exists.
-    #[expect(deprecated, reason = "the former names must behave like the current ones")]
-    pub(super) fn make(&self, raft: &mut Raft, now: Instant, shift: Shift, uses_aliases: bool) -> Outcome {
+    /// Calls the corresponding method of `raft`.
+    pub(super) fn make(&self, raft: &mut Raft, now: Instant, shift: Shift) -> Outcome {
         let (now, shifted) = (now + shift.time, |seq: WriteSeq| WriteSeq(seq.0 + shift.writes));
         match self.clone() {
             Self::Message(from, message) => raft.handle_message(now, from, message),
@@ -73,12 +71,7 @@ impl Call {
             Self::Propose(command) => return Outcome::Proposed(raft.propose(command)),
             Self::Change(change) => return Outcome::Changed(raft.change_members(change)),
             Self::Transfer(to) => return Outcome::Target(raft.transfer_leadership(to)),
-            Self::TransferIfUnfit if uses_aliases => return Outcome::Target(raft.hand_over_if_hampered()),
             Self::TransferIfUnfit => return Outcome::Target(raft.transfer_if_unfit_to_lead()),
-            Self::SetUnfit(is_unfit) if uses_aliases => {
-                raft.set_hampered(is_unfit);
-                return Outcome::Flag(raft.is_hampered());
-            }
             Self::SetUnfit(is_unfit) => {
                 raft.set_unfit_to_lead(is_unfit);
                 return Outcome::Flag(raft.is_unfit_to_lead());

@@ -98,9 +98,9 @@ impl Server {
     /// Makes a call, and compares its result and the resulting state with the twin's.
     pub(super) fn call(&mut self, call: &Call, now: Instant) -> Result<Outcome, String> {
         let id = self.id;
-        let found = call.make(&mut self.raft, now, Shift::default(), false);
+        let found = call.make(&mut self.raft, now, Shift::default());
         let Some(twin) = &mut self.twin else { return Ok(found) };
-        let shifted = call.make(twin, now, TWIN, true);
+        let shifted = call.make(twin, now, TWIN);
         require!(shifted == found, "raft-group/clock-independent", "{id}: {call:?} returned {shifted:?}");
         if matches!(call, Call::Ready(_)) {
             let (bytes, status) = (twin.encode_relative(), twin.status());

@@ -396,13 +396,6 @@ impl Store {
         &self.tokens.unparsable
     }
 
-    /// The former name of [`unparsable_tokens`](Self::unparsable_tokens).
-    #[deprecated(note = "use `unparsable_tokens`")]
-    #[must_use]
-    pub fn useless_tokens(&self) -> &OrdMap<String, Index> {
-        self.unparsable_tokens()
-    }
-
     /// Returns the tokens that have rules for unknown resources. Such rules are ignored. Also returns the index of the
     /// last ACL change.
     pub(crate) fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {
