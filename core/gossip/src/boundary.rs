@@ -187,7 +187,7 @@ impl Gossip {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Encryption, Identity, Key, KeyOperation, Keyring, Options, Transmit};
+    use crate::{Encryption, Identity, Key, KeyOperation, KeyTerms, Keyring, Options, Transmit};
     use lictor_base::rng::Rng;
 
     fn address(n: u16) -> SocketAddr {
@@ -261,7 +261,7 @@ mod tests {
             all[0].join(Instant::ZERO, [address(2), address(3)]);
             run(&mut all, 5);
             all[2] = encrypted(3, pool);
-            all[0].query_keys(all[0].now, KeyOperation::Install(key(2))).unwrap();
+            all[0].begin_keys(all[0].now, KeyOperation::Install(key(2)), &KeyTerms::default()).unwrap();
             run(&mut all, 2);
             assert_eq!(all[2].encryption().unwrap().keyring.keys().len(), keys, "pool {pool}");
         }

@@ -111,7 +111,7 @@ pub enum Event {
     },
     /// A pool-wide keyring operation has finished, or a staged change is waiting for the driver's decision.
     KeysAnswered {
-        /// The ID that [`Gossip::query_keys`](super::Gossip::query_keys) returned.
+        /// The ID that [`Gossip::begin_keys`](super::Gossip::begin_keys) returned.
         id: u64,
         /// The result.
         outcome: KeyOutcome,

@@ -48,9 +48,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::event::Event;
-#[doc(inline)]
-pub use super::event::KeyOutcome;
+use super::event::{Event, KeyOutcome};
 use super::key_request::{BUSY, may_have};
 use super::keyring::Key;
 use super::member::{Name, Status};
@@ -176,11 +174,6 @@ impl KeyQuery {
 impl Gossip {
     /// Starts an operation on the keyrings of all members. Returns the operation's ID, or `None` if too many operations
     /// are in progress. [`Event::KeysAnswered`] reports the result under that ID.
-    pub fn query_keys(&mut self, now: Instant, operation: KeyOperation) -> Option<u64> {
-        self.begin_keys(now, operation, &KeyTerms::default())
-    }
-
-    /// Starts an operation like [`query_keys`](Self::query_keys), with the options in `terms`.
     pub fn begin_keys(&mut self, now: Instant, operation: KeyOperation, terms: &KeyTerms) -> Option<u64> {
         self.now = now;
         if self.key_queries.len() >= MAX_QUERIES {

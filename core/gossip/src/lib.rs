@@ -175,11 +175,11 @@ use conflict::Vote;
 pub use encryption::Encryption;
 use encryption::{Opened, Sealer};
 #[doc(inline)]
-pub use event::{Counters, Event, JoinError, Received, Transmit};
+pub use event::{Counters, Event, JoinError, KeyOutcome, Received, Transmit};
 use ids::IdHolders;
 use key_query::KeyQuery;
 #[doc(inline)]
-pub use key_query::{KeyDecision, KeyOutcome, KeyTerms};
+pub use key_query::{KeyDecision, KeyTerms};
 use key_request::KeyringState;
 #[doc(inline)]
 pub use keyring::{Key, KeyError, Keyring};

@@ -27,7 +27,7 @@ fn encrypted(seed: u64, count: usize) -> Pool {
 
 /// Runs a keyring operation from the node `at` and returns its outcome.
 fn operate(pool: &mut Pool, at: &str, operation: KeyOperation) -> KeyOutcome {
-    let id = pool.with(at, |gossip, now| gossip.query_keys(now, operation)).unwrap();
+    let id = pool.with(at, |gossip, now| gossip.begin_keys(now, operation, &KeyTerms::default())).unwrap();
     answer(pool, at, id)
 }
 
@@ -158,7 +158,7 @@ fn keys_are_never_sent_or_accepted_in_plaintext() {
     }
     let n1 = pool.machines["n1"].gossip.as_ref().unwrap();
     assert_eq!((n1.encryption().unwrap().keyring.keys().len(), n1.counters().unexpected), (1, 2));
-    pool.with("n1", |gossip, now| gossip.query_keys(now, KeyOperation::Install(key(7))));
+    pool.with("n1", |gossip, now| gossip.begin_keys(now, KeyOperation::Install(key(7)), &KeyTerms::default()));
     let sent = pool.in_flight();
     assert!(sent.iter().any(|packet| packet[5] == 1), "the request is encrypted");
     let secret = [7; 32];
@@ -171,7 +171,7 @@ fn replayed_packets_do_not_restore_a_removed_key() {
     let keys = |pool: &Pool| -> Vec<usize> {
         pool.up().map(|(_, gossip)| gossip.encryption().unwrap().keyring.keys().len()).collect()
     };
-    pool.with("n1", |gossip, now| gossip.query_keys(now, KeyOperation::Install(key(2))));
+    pool.with("n1", |gossip, now| gossip.begin_keys(now, KeyOperation::Install(key(2)), &KeyTerms::default()));
     let mut recorded = BTreeSet::new();
     while keys(&pool) != [2, 2, 2] {
         recorded.extend(pool.in_flight());
@@ -227,9 +227,12 @@ fn concurrent_or_interrupted_key_operations_never_lock_a_member_out() {
         assert!(operate(&mut pool, "n1", KeyOperation::Install(key(2))).errors.is_empty());
         pool.clear_events();
         pool.latency = (Duration::from_micros(100), Duration::from_millis(1 + seed % 40));
-        let used = pool.with("n3", |gossip, now| gossip.query_keys(now, KeyOperation::Use(key(2)))).unwrap();
+        let used = pool
+            .with("n3", |gossip, now| gossip.begin_keys(now, KeyOperation::Use(key(2)), &KeyTerms::default()))
+            .unwrap();
         pool.run(Duration::from_micros(seed * 37 % 30_000));
-        pool.with("n1", |gossip, now| gossip.query_keys(now, KeyOperation::Remove(key(2)))).unwrap();
+        pool.with("n1", |gossip, now| gossip.begin_keys(now, KeyOperation::Remove(key(2)), &KeyTerms::default()))
+            .unwrap();
         // The crash can hit any of the three steps, each of which takes up to twice the latency.
         let dies_after = (seed % 2 == 0).then_some(seed * 13 % (1 + 12 * (1 + seed % 40)));
         // A dead member cannot resend lost packets, so loss can leave the operation half done.

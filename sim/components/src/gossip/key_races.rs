@@ -85,10 +85,13 @@ pub(super) fn overlaps(rng: &mut Rng) -> CheckOutcome {
     let (mut pair, has_head_start) = (Pair::new(rng), rng.one_in(2));
     let lists = [rng.one_in(4), rng.one_in(4)];
     for member in [1, 0] {
-        pair.members[member]
-            .query_keys(START, if lists[member] { KeyOperation::List } else { KeyOperation::Use(key(1)) });
+        pair.members[member].begin_keys(
+            START,
+            if lists[member] { KeyOperation::List } else { KeyOperation::Use(key(1)) },
+            &KeyTerms::default(),
+        );
         if !lists[member] {
-            pair.members[member].query_keys(START, KeyOperation::Install(key(2)));
+            pair.members[member].begin_keys(START, KeyOperation::Install(key(2)), &KeyTerms::default());
             pair.check(member, &[(["m0", "m1"][member], "another")])?;
         }
         if member == 1 && has_head_start {
@@ -106,7 +109,7 @@ pub(super) fn overlaps(rng: &mut Rng) -> CheckOutcome {
 /// Checks that a member confirms a change once, and only after the change is on disk.
 pub(super) fn slow_disk(rng: &mut Rng) -> CheckOutcome {
     let mut pair = Pair { has_slow_disk: true, ..Pair::new(rng) };
-    pair.members[0].query_keys(START, KeyOperation::Install(key(2)));
+    pair.members[0].begin_keys(START, KeyOperation::Install(key(2)), &KeyTerms::default());
     pair.settle();
     let error = rng.one_in(2).then_some("disk");
     for (revision, replies) in [(pair.pending.saturating_sub(1), 0), (pair.pending, 1)] {
@@ -129,7 +132,7 @@ pub(super) fn interruptions(rng: &mut Rng) -> CheckOutcome {
         // Without a decision, the change blocks other changes for two minutes.
         for (time, is_blocked) in [(119_999, true), (120_000, false)] {
             pair.members[0].handle_timeout(START + millis(time));
-            pair.members[0].query_keys(START + millis(time), KeyOperation::Install(key(2)));
+            pair.members[0].begin_keys(START + millis(time), KeyOperation::Install(key(2)), &KeyTerms::default());
             same!(RULE, pair.members[0].poll_event().is_some(), is_blocked, "whether a new change is rejected");
         }
         return Ok(());

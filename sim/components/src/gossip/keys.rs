@@ -230,7 +230,8 @@ pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
         same!(RULE, ring.as_ref(), Some(&initial[1]), "the keyring after a request from before a restart");
     }
     // The operation has ended, so all 16 slots for operations are free.
-    let accepted = (0..17).filter_map(|_| pool.members[US].query_keys(pool.now, KeyOperation::List)).count();
+    let accepted =
+        (0..17).filter_map(|_| pool.members[US].begin_keys(pool.now, KeyOperation::List, &KeyTerms::default())).count();
     same!(RULE, accepted, 16, "the number of concurrent operations");
     Ok(())
 }
