@@ -45,7 +45,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
     let faults = |may_happen: fn(Needs) -> bool| {
         // Only `mixed` and `mistakes` draw the faults that are not in this list.
         let kinds = KINDS.into_iter().filter(|kind| may_happen(kind.needs) && !kind.is_routine());
-        kinds.map(|kind| (kind.name, stats.faults.get(kind.name).copied().unwrap_or_default())).collect()
+        kinds.map(|kind| (kind.key, stats.faults.get(kind.name).copied().unwrap_or_default())).collect()
     };
     let groups = |titles: &'static [&'static str]| titles.iter().map(|title| (*title, stats.group(title)));
     match scenario.scenario().name {

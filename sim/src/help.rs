@@ -10,8 +10,6 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ("Test your own program", &["test", "serve"]),
 ];
 
-const ENVIRONMENT: &str = "  LICTOR_SIM_JSON  Print plans and reports with the names of release 0.4 or 0.5 [default: as in the input, or 0.5]";
-
 const EXAMPLES: &str = "  lictor-sim swarm --scenario locks --for 30s
   lictor-sim swarm --plan faults.json --fresh
   lictor-sim explain --scenario mixed --seed 7
@@ -30,7 +28,6 @@ pub(crate) fn grouped(cli: Command) -> Command {
         template += &section(title, &group.render_help().ansi().to_string());
     }
     template += &section("Options", "{options}");
-    template += &section("Environment", ENVIRONMENT);
     template += &section("Examples", EXAMPLES);
     cli.help_template(template)
 }

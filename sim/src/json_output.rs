@@ -63,7 +63,8 @@ pub(crate) fn totals(stats: &Stats) -> Value {
     })
 }
 
-/// Describes a failure. `rule` is in the spelling of the output, and `replay` is the command that repeats the run.
-pub(crate) fn failure(seed: u64, failure: &Failure, rule: &str, replay: &str) -> Value {
-    json!({ "seed": seed, "rule": rule, "message": failure.violation().text, "replay": replay })
+/// Describes a failure. `replay` is the command that repeats the run.
+pub(crate) fn failure(seed: u64, failure: &Failure, replay: &str) -> Value {
+    let violation = failure.violation();
+    json!({ "seed": seed, "rule": violation.rule, "message": violation.text, "replay": replay })
 }

@@ -14,7 +14,6 @@ mod programs;
 mod revision;
 mod rust_source;
 mod seed_options;
-mod spelling;
 mod summary;
 mod swarm_command;
 mod swarm_results;
@@ -35,7 +34,6 @@ use lictor_sim::{Plan, Simulation};
 #[cfg(test)]
 use lictor_tests as _;
 
-use spelling::Spelling;
 use workspace::processor_seconds;
 
 #[global_allocator]
@@ -134,15 +132,15 @@ fn main() -> ExitCode {
 }
 
 fn execute(command: Command) -> Result<ExitCode, String> {
-    let spelling = Spelling::from_env()?;
+    check_output_format()?;
     match command {
-        Command::Test(args) => return programs::test(*args, spelling),
-        Command::Serve(args) => programs::serve(&args, spelling)?,
-        Command::Run(args) => return plan_commands::run(&args, spelling),
-        Command::Swarm(args) => return swarm_command::run(&args, spelling),
-        Command::Shrink(args) => return plan_commands::shrink(&args, spelling),
-        Command::Explain(args) => return plan_commands::explain(&args, spelling),
-        Command::Plan(args) => plan_commands::print_plan(&args, spelling)?,
+        Command::Test(args) => return programs::test(*args),
+        Command::Serve(args) => programs::serve(&args)?,
+        Command::Run(args) => return plan_commands::run(&args),
+        Command::Swarm(args) => return swarm_command::run(&args),
+        Command::Shrink(args) => return plan_commands::shrink(&args),
+        Command::Explain(args) => return plan_commands::explain(&args),
+        Command::Plan(args) => plan_commands::print_plan(&args)?,
         Command::Scenarios => {
             for scenario in scenario::all() {
                 say!("{:<12} {}", scenario.name, scenario.about);
@@ -160,6 +158,17 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Experiment(ExperimentCommand::LargeCluster(args)) => show!("{}", large_cluster::conduct(&args)?),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if a script asks for an output format that the simulator does not print, because the script would misread it.
+fn check_output_format() -> Result<(), String> {
+    match std::env::var_os("LICTOR_SIM_JSON") {
+        Some(value) if value != "0.5" => Err(format!(
+            "LICTOR_SIM_JSON is {value:?}, but only the names of 0.5 and later are printed: unset the variable, and \
+             read the names that docs/reference/plans.md lists under \"The simulator's spellings\""
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn bench(runs: u64, multiplier: u32) -> ExitCode {

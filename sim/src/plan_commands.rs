@@ -18,7 +18,6 @@ use lictor_sim::{Plan, Simulation};
 use serde_json::{Value, json};
 
 use crate::seed_options::parse_time;
-use crate::spelling::Spelling;
 use crate::workspace::processors;
 use crate::{json_output, revision, summary};
 
@@ -143,14 +142,12 @@ pub(crate) struct Case {
     options: String,
     /// File name stem for the files generated from this plan.
     pub(crate) stem: String,
-    /// The spelling in which the plan and its failures are printed.
-    spelling: Spelling,
 }
 
 impl PlanArgs {
     /// Returns the selected plan, and prints the note about an implied scenario on standard error.
-    fn case(&self, spelling: Spelling) -> Result<Case, String> {
-        let case = self.select(spelling)?;
+    fn case(&self) -> Result<Case, String> {
+        let case = self.select()?;
         if let Some(note) = self.note() {
             complain!("{note}");
         }
@@ -162,7 +159,7 @@ impl PlanArgs {
         (self.plan.is_none() && self.scenario.is_none()).then(|| implied_scenario("--seed"))
     }
 
-    fn select(&self, spelling: Spelling) -> Result<Case, String> {
+    fn select(&self) -> Result<Case, String> {
         match (&self.plan, self.seed) {
             (Some(_), _) if self.access.acl => {
                 Err("--acl cannot be used with --plan, because a plan file contains its own ACL settings".to_owned())
@@ -172,15 +169,15 @@ impl PlanArgs {
                 if self.scenario.is_some() || self.size.agents.is_some() || self.size.services > 0 {
                     complain!("warning: --scenario, --agents and --services have no effect with --plan");
                 }
-                let (template, spelling) = read_plan(path, spelling)?;
+                let template = read_plan(path)?;
                 match seed {
-                    Some(seed) => Case::reseeded(&template, seed, spelling),
-                    None => Ok(Case::saved(template.plan().clone(), path, spelling)),
+                    Some(seed) => Case::reseeded(&template, seed),
+                    None => Ok(Case::saved(template.plan().clone(), path)),
                 }
             }
             (None, Some(seed)) => {
                 let scenario = self.scenario.map_or_else(|| scenario::DEFAULT.parse(), Ok)?;
-                Ok(Case::drawn(seed, self.access.apply(scenario)?, self.size.get(), spelling))
+                Ok(Case::drawn(seed, self.access.apply(scenario)?, self.size.get()))
             }
             (None, None) => Err("either --seed or --plan is required".to_owned()),
         }
@@ -213,27 +210,25 @@ pub(crate) fn plan_option(path: &Path) -> String {
 }
 
 impl Case {
-    pub(crate) fn drawn(seed: u64, scenario: ScenarioName, size: Size, spelling: Spelling) -> Self {
+    pub(crate) fn drawn(seed: u64, scenario: ScenarioName, size: Size) -> Self {
         Self {
             plan: Plan::draw_sized(seed, scenario.for_seed(seed), size),
             options: format!("--seed {seed} {}", scenario_options(scenario, size)),
             stem: format!("{scenario}-{seed}"),
-            spelling,
         }
     }
 
-    fn saved(plan: Plan, path: &Path, spelling: Spelling) -> Self {
+    fn saved(plan: Plan, path: &Path) -> Self {
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Self { plan, options: plan_option(path), stem, spelling }
+        Self { plan, options: plan_option(path), stem }
     }
 
-    pub(crate) fn reseeded(template: &Template, seed: u64, spelling: Spelling) -> Result<Self, String> {
-        let Self { plan, options, stem, .. } = Self::saved(template.with_seed(seed)?, template.path(), spelling);
+    pub(crate) fn reseeded(template: &Template, seed: u64) -> Result<Self, String> {
+        let Self { plan, options, stem, .. } = Self::saved(template.with_seed(seed)?, template.path());
         Ok(Self {
             plan,
             options: format!("{options} --seed {seed}"),
             stem: format!("{}-{seed}", stem.trim_end_matches(".min")),
-            spelling,
         })
     }
 
@@ -243,7 +238,7 @@ impl Case {
 
     /// Returns the content of the plan's file.
     pub(crate) fn plan_text(&self) -> String {
-        self.spelling.plan(&self.plan) + "\n"
+        self.plan.to_json() + "\n"
     }
 
     fn explain(&self) -> Explanation {
@@ -254,25 +249,8 @@ impl Case {
         format!("lictor-sim run {}", self.options)
     }
 
-    /// Returns the name of the broken rule, in the spelling of the output.
-    pub(crate) fn rule(&self, failure: &Failure) -> String {
-        self.spelling.rule(&failure.violation().rule, &self.plan)
-    }
-
     pub(crate) fn failure_json(&self, failure: &Failure) -> Value {
-        json_output::failure(self.plan.seed, failure, &self.rule(failure), &self.replay())
-    }
-
-    /// Spells the line of `text` that names the broken rule.
-    fn spell_rule(&self, text: &str, failure: &Failure) -> String {
-        text.replace(&format!("rule: {}", failure.violation().rule), &format!("rule: {}", self.rule(failure)))
-    }
-
-    fn story(&self, explanation: &Explanation) -> String {
-        match &explanation.report().failure {
-            Some(failure) => self.spell_rule(&explanation.story(), failure),
-            None => explanation.story(),
-        }
+        json_output::failure(self.plan.seed, failure, &self.replay())
     }
 
     /// Prints a summary of the failure, the last events, and the commands to investigate it. Repeats the run to record
@@ -281,14 +259,14 @@ impl Case {
         let explanation = self.explain();
         complain!("\n{}", self.plan.summary());
         if explanation.report().failure.as_ref() == Some(failure) {
-            complain!("{}\nlast events:", self.story(&explanation));
+            complain!("{}\nlast events:", explanation.story());
             let events = explanation.report().recording.events.iter();
             let last: Vec<_> =
                 events.rev().filter(|event| event.kind.level() <= Level::Messages).take(LAST_EVENTS).collect();
             last.iter().rev().for_each(|event| complain!("  {event:.WIDTH$}"));
         } else {
             // The repeated run had a different result, so its events would not explain this failure.
-            complain!("FAILED {}", self.spell_rule(&failure.to_string(), failure));
+            complain!("FAILED {failure}");
         }
         complain!("build:   lictor-sim {}", revision::version());
         complain!("replay:  {} -v\nexplore: lictor-sim explain {}", self.replay(), self.options);
@@ -322,11 +300,11 @@ impl Case {
             begin.elapsed().as_secs_f64()
         );
         for fault in &plan.faults {
-            tell!("{}", self.spelling.fault(fault));
+            tell!("    {fault}");
         }
         let usual = PathBuf::from(format!("{}.min.json", self.stem.trim_end_matches(".min")));
         let path = output.unwrap_or(&usual);
-        let smallest = Self::saved(plan, path, self.spelling);
+        let smallest = Self::saved(plan, path);
         save("saved", path, &smallest.plan_text())?;
         if !is_complete {
             tell!("shrinking reached its time limit; to continue, run: lictor-sim shrink {}", smallest.options);
@@ -335,15 +313,14 @@ impl Case {
     }
 }
 
-pub(crate) fn print_plan(args: &PlanArgs, spelling: Spelling) -> Result<(), String> {
-    let case = args.case(spelling)?;
-    say!("{}", case.spelling.plan(&case.plan));
+pub(crate) fn print_plan(args: &PlanArgs) -> Result<(), String> {
+    say!("{}", args.case()?.plan.to_json());
     Ok(())
 }
 
-pub(crate) fn run(args: &RunArgs, spelling: Spelling) -> Result<ExitCode, String> {
+pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
     json_output::select(args.json);
-    let case = args.source.select(spelling)?;
+    let case = args.source.select()?;
     let filter = args.filter(&case.plan)?;
     tell!("{}", case.plan.summary());
     // The note is part of the report, so a passing run leaves standard error empty.
@@ -423,8 +400,8 @@ impl RunArgs {
     }
 }
 
-pub(crate) fn shrink(args: &ShrinkArgs, spelling: Spelling) -> Result<ExitCode, String> {
-    let case = args.source.case(spelling)?;
+pub(crate) fn shrink(args: &ShrinkArgs) -> Result<ExitCode, String> {
+    let case = args.source.case()?;
     let Some((smallest, _)) =
         case.shrink(args.jobs.unwrap_or_else(processors), args.timeout.unwrap_or(SHRINK_TIME), args.output.as_deref())?
     else {
@@ -435,10 +412,10 @@ pub(crate) fn shrink(args: &ShrinkArgs, spelling: Spelling) -> Result<ExitCode, 
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) fn explain(args: &ExplainArgs, spelling: Spelling) -> Result<ExitCode, String> {
-    let case = args.source.case(spelling)?;
+pub(crate) fn explain(args: &ExplainArgs) -> Result<ExitCode, String> {
+    let case = args.source.case()?;
     let explanation = case.explain();
-    tell!("{}", case.story(&explanation));
+    tell!("{}", explanation.story());
     tell!("clients: {}", summary::losses(&explanation.report().stats, 9));
     tell!("outage:  {}", summary::outage(&explanation.report().stats));
     if let Some(faults) = summary::skipped(&explanation.report().stats) {
@@ -457,14 +434,13 @@ fn parse_instant(text: &str) -> Result<time::Instant, String> {
     Ok(time::Instant::ZERO + time)
 }
 
-/// Reads a plan file, and prints its warnings. Also returns the spelling of the output: `selected`, or else the file's.
-pub(crate) fn read_plan(path: &Path, selected: Spelling) -> Result<(Template, Spelling), String> {
+/// Reads a plan file, and prints its warnings.
+pub(crate) fn read_plan(path: &Path) -> Result<Template, String> {
     let template = Template::load(path)?;
-    let spelling = selected.or(Spelling::from_plan_file(template.document()));
     for warning in template.plan().warnings() {
-        complain!("warning: {}: {}", path.display(), spelling.warning(warning));
+        complain!("warning: {}: {warning}", path.display());
     }
-    Ok((template, spelling))
+    Ok(template)
 }
 
 /// Writes `text` to `path`, and prints the path with the label `what`.

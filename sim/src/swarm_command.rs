@@ -18,7 +18,6 @@ use lictor_sim::swarm::{Options, Summary, Template, swarm_plans};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
 use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
-use crate::spelling::Spelling;
 use crate::swarm_results::{Batch, SharedResults};
 use crate::workspace::processors;
 use crate::{json_output, summary};
@@ -133,10 +132,10 @@ impl Source {
         }
     }
 
-    fn case(&self, seed: u64, spelling: Spelling) -> Result<Case, String> {
+    fn case(&self, seed: u64) -> Result<Case, String> {
         match self {
-            Self::Scenario(scenario, size) => Ok(Case::drawn(seed, *scenario, *size, spelling)),
-            Self::File(template) => Case::reseeded(template, seed, spelling),
+            Self::Scenario(scenario, size) => Ok(Case::drawn(seed, *scenario, *size)),
+            Self::File(template) => Case::reseeded(template, seed),
         }
     }
 
@@ -164,15 +163,13 @@ impl SwarmArgs {
         if self.fresh { fresh_seeds() } else { self.seeds.clone().unwrap_or(0..OPEN_END) }
     }
 
-    /// Returns the sources to run in turn, and the spelling of the output. Prints a note if `--seeds` implies the default
-    /// scenario.
-    fn sources(&self, selected: Spelling) -> Result<(Vec<Source>, Spelling), String> {
+    /// Returns the sources to run in turn. Prints a note if `--seeds` implies the default scenario.
+    fn sources(&self) -> Result<Vec<Source>, String> {
         if let Some(path) = &self.plan {
             if self.output.as_deref().is_some_and(|output| is_same_file(output, path)) {
                 return Err(format!("--output would overwrite the plan {}: choose another file", path.display()));
             }
-            let (template, spelling) = plan_commands::read_plan(path, selected)?;
-            return Ok((vec![Source::File(Box::new(template))], spelling));
+            return Ok(vec![Source::File(Box::new(plan_commands::read_plan(path)?))]);
         }
         let Scenarios(scenarios) = match &self.scenario {
             Some(scenarios) => scenarios.clone(),
@@ -185,8 +182,7 @@ impl SwarmArgs {
         let is_all = scenarios.len() > 1;
         let sources = scenarios.iter().map(|name| Ok(Source::Scenario(self.access.apply(*name)?, self.size.get())));
         // `--scenario all --acl` skips the scenarios that cannot have access control.
-        let sources = sources.filter(|source: &Result<_, String>| source.is_ok() || !is_all);
-        Ok((sources.collect::<Result<_, _>>()?, selected))
+        sources.filter(|source: &Result<_, String>| source.is_ok() || !is_all).collect()
     }
 }
 
@@ -204,11 +200,11 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
 
-pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, String> {
+pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
     json_output::select(args.json);
     let results = SharedResults::printed_on_signal()?;
     let mut reported_rules = BTreeSet::new();
-    let (mut sources, spelling) = args.sources(spelling)?;
+    let mut sources = args.sources()?;
     let is_all = sources.len() > 1;
     let seeds = args.shard.range(&args.seeds())?;
     args.save_failures.as_deref().map_or(Ok(()), create_folder)?;
@@ -231,9 +227,9 @@ pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, Stri
             Some(percent) if done == 0 => left / 100 * percent,
             _ => left / (sources.len() - done) as u32,
         });
-        let (summary, elapsed) = run_seeds(args, source, &seeds, time_limit, &results, spelling);
+        let (summary, elapsed) = run_seeds(args, source, &seeds, time_limit, &results);
         time_left = time_left.map(|left| left.saturating_sub(elapsed));
-        let mut problems = problems(args, source.scenario(), &summary, spelling);
+        let mut problems = problems(args, source.scenario(), &summary);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
 
         // The lock keeps Ctrl-C from printing the same totals.
@@ -264,8 +260,8 @@ pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, Stri
         }
         for report in &summary.failures {
             let Some(failure) = &report.failure else { continue };
-            let case = source.case(report.seed, spelling)?;
-            let rule = case.rule(failure);
+            let case = source.case(report.seed)?;
+            let rule = failure.violation().rule;
             if reported_rules.is_empty() {
                 report_first(args, &case, failure)?;
             } else if reported_rules.contains(&rule) {
@@ -308,7 +304,6 @@ fn run_seeds(
     seeds: &Range<u64>,
     time_limit: Option<Duration>,
     results: &SharedResults,
-    spelling: Spelling,
 ) -> (Summary, Duration) {
     let scenario = source.scenario();
     let options = Options {
@@ -333,9 +328,9 @@ fn run_seeds(
         time_limit.is_some_and(|limit| begin.elapsed() >= limit)
             || args.until_exercised && missing(scenario, stats).is_empty()
     };
-    let plan = |seed| source.case(seed, Spelling::Unset).map(Case::into_plan);
+    let plan = |seed| source.case(seed).map(Case::into_plan);
     let summary = swarm_plans(&options, args.shard.count, plan, is_done, |report| {
-        let describe = |failure| Some(source.case(report.seed, spelling).ok()?.failure_json(failure));
+        let describe = |failure| Some(source.case(report.seed).ok()?.failure_json(failure));
         let failure = report.failure.as_ref().and_then(describe);
         results.lock().current().add(report, failure);
         bar.inc(1);
@@ -343,7 +338,7 @@ fn run_seeds(
             // The `mutants` command parses this line.
             let first_line = failure.what.lines().next().unwrap_or_default();
             bar.suspend(|| complain!("seed {} failed, found by {}: {first_line}", report.seed, failure.found_by));
-            if let (Some(folder), Ok(case)) = (&args.save_failures, source.case(report.seed, spelling)) {
+            if let (Some(folder), Ok(case)) = (&args.save_failures, source.case(report.seed)) {
                 bar.suspend(|| save_failure(folder, &case.stem, &case.plan_text()));
             }
         }
@@ -353,14 +348,13 @@ fn run_seeds(
 }
 
 /// Returns the reasons why the scenario failed, or an empty list if it passed.
-fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary, spelling: Spelling) -> Vec<String> {
+fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<String> {
     if !summary.failures.is_empty() {
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
         return vec![format!("{} failed; failing seeds: {}", seeds.len(), seeds.join(", "))];
     }
     let missing =
         if args.all_exercised || args.until_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
-    let missing: Vec<String> = missing.into_iter().map(|counter| spelling.counter(counter)).collect();
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
 }
 

@@ -61,7 +61,7 @@ pub enum Action {
     /// Kills the guest and starts it again immediately.
     Restart,
     /// Holds back all traffic to and from the guest.
-    #[serde(rename = "isolate", alias = "cut_off")]
+    #[serde(rename = "isolate")]
     CutOff,
     /// Applies the guest's next successful write, and then resets the connection instead of replying.
     DropReply,

@@ -75,15 +75,13 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan, origin: Origin) -> Result<Entr
     if let Some(node) = entry.get("in") {
         reader.datacenter = Some(reader.datacenter_of(&node)?);
     }
-    let at_ms = read_start(entry, origin)?;
+    let at_ms = read_start(entry)?;
     let isolated = subject.value.as_str().filter(|text| key == ISOLATE && text.starts_with("dc"));
     if isolated.is_none() {
         reader.subject(&subject)?;
     }
     for (key, node) in fields.iter().filter(|(key, _)| *key == "for" || !COMMON.contains(key)) {
-        if origin == Origin::HandWritten || !reader.is_overridden(entry, key) {
-            reader.field(entry, key, node)?;
-        }
+        reader.field(entry, key, node)?;
     }
     let never = |why: String| entry.error(format!("the fault can never fire: {why}"));
     let fault = build(kind, at_ms, &reader.settings).map_err(|why| entry.error(why))?;
@@ -148,14 +146,14 @@ fn settings_of(fault: &ScheduledFault) -> Map<String, Value> {
     fields_of(fault.fault.to_json()).into_values().next().map_or_default(fields_of)
 }
 
-fn read_start(entry: &Node<'_>, origin: Origin) -> Result<u64, String> {
+fn read_start(entry: &Node<'_>) -> Result<u64, String> {
     let node = match (entry.get("at"), entry.get("at_ms")) {
         (None, None) => return Ok(DEFAULT_AT_MS),
-        (Some(node), Some(_)) if origin == Origin::HandWritten => {
+        (Some(node), Some(_)) => {
             return Err(node.error("`at` and `at_ms` set the same value: remove one of the two"));
         }
         (Some(node), None) => node.nanos().map(|_| node)?,
-        (_, Some(node)) => node,
+        (None, Some(node)) => node,
     };
     Ok(scalar(&json!(0), "at_ms", &node)?.as_u64().unwrap_or_default())
 }
@@ -216,16 +214,6 @@ impl Reader {
             (Value::String(text), None) if text == "all" => Ok(()),
             (_, None) => Err(node.expected("`true` (this fault does not target a single host)")),
         }
-    }
-
-    /// Returns whether `written` is the name under which a field is saved, and `entry` also has the field's serde name.
-    fn is_overridden(&self, entry: &Node<'_>, written: &str) -> bool {
-        let mut serde_keys = self.settings.keys().filter(|key| *key != written && entry.get(key).is_some());
-        let duration = DURATIONS.into_iter().find(|key| self.settings.contains_key(*key));
-        serde_keys.any(|key| match written {
-            "for" => duration == Some(key.as_str()),
-            _ => spelling::short_name(key) == Some(written),
-        })
     }
 
     /// Reads one field of `object`. `written` is the key as it is spelled in the file.

@@ -10,9 +10,11 @@
 //! | `overlay.rs` | merging fields with their defaults |
 //! | `faults.rs` | the short form of faults |
 //! | `saved.rs` | complete plans in the spelling of hand-written ones |
+//! | `legacy.rs` | the names of releases before 0.5.0 |
 //! | `template.rs` | one file with different seeds |
 
 pub(crate) mod faults;
+mod legacy;
 pub(crate) mod node;
 mod overlay;
 mod saved;
@@ -63,9 +65,6 @@ const COMPLETE: &str = "complete";
 const SHORT: [&str; 8] =
     ["servers", "client_agents", "datacenters", "duration", "recovery", "faults", "comment", COMPLETE];
 
-/// The serde names of `duration`, `recovery` and `faults`. They are accepted, but never suggested.
-const SERDE_ONLY: [&str; 3] = ["trouble_ms", "calm_ms", "troubles"];
-
 /// The JSON form of a complete [`Plan`].
 #[derive(Deserialize)]
 #[serde(remote = "Plan")]
@@ -102,7 +101,8 @@ struct Complete {
 /// Reads a complete or a hand-written plan.
 impl<'de> Deserialize<'de> for Plan {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Document(value) = Document::deserialize(deserializer)?;
+        let Document(mut value) = Document::deserialize(deserializer)?;
+        legacy::normalize(&mut value);
         read(&Node::root(&value)).map_err(D::Error::custom)
     }
 }
@@ -120,7 +120,8 @@ impl FromStr for Plan {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let value = parse_document(text)?;
+        let mut value = parse_document(text)?;
+        legacy::normalize(&mut value);
         let root = Node::root(&value);
         let plan = read(&root)?;
         check_keys(&root, true)?;
@@ -142,8 +143,8 @@ impl Plan {
 
     /// Returns a warning for each fault that will be skipped because it starts after the fault phase.
     ///
-    /// In a hand-written plan, such a fault is an error. In a complete plan, it is only a warning, for compatibility
-    /// with earlier releases.
+    /// In a hand-written plan, such a fault is an error. In a complete plan, it is only a warning, so that saved
+    /// plans keep running.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -246,9 +247,9 @@ fn read_fields(root: &Node<'_>) -> Result<Plan, String> {
 /// Rejects unknown top-level keys. In a complete plan, an unknown key is tolerated if its value is `null`. This keeps
 /// plans from earlier releases valid.
 fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
-    let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL).filter(|key| !SERDE_ONLY.contains(key));
+    let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL).filter(|key| !legacy::KEYS.contains(key));
     let known: Vec<&str> = fields().chain(workload_keys()).collect();
-    let is_known = |key: &str| known.contains(&key) || SERDE_ONLY.contains(&key);
+    let is_known = |key: &str| known.contains(&key) || legacy::KEYS.contains(&key);
     match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || is_known(key))) {
         Some((key, _)) if matches!(key.as_str(), "acl" | "acls") => Err(format!(
             "unknown key `{key}`: to enable ACLs, add `+acl` to the scenario, as in \"scenario\": \"kv+acl\""

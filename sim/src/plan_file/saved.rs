@@ -1,8 +1,5 @@
 //! Writes and reads a complete plan in the spelling of hand-written plans. `"complete": true` marks such a file, because
 //! its keys alone do not say that no defaults apply.
-//!
-//! The writer never uses a key's serde name, such as `trouble_ms`. If a file has both names, a script for release 0.4.0
-//! has set the serde name, so that name takes precedence.
 
 use serde_json::{Map, Value, json};
 
@@ -14,10 +11,10 @@ use crate::fault::spelling;
 use crate::plan::{EXACT_FAULTS, GUESTS, MAX_OUTAGE, Plan};
 
 /// The lengths of the phases, each by its key in the file and by its serde name.
-const PHASES: [(&str, &str); 2] = [("duration", "trouble_ms"), ("recovery", "calm_ms")];
+pub(super) const PHASES: [(&str, &str); 2] = [("duration", "trouble_ms"), ("recovery", "calm_ms")];
 
 /// The times of a guest's fault, named in the same way.
-const GUEST_TIMES: [(&str, &str); 2] = [("at", "at_ms"), ("for", "ms")];
+pub(super) const GUEST_TIMES: [(&str, &str); 2] = [("at", "at_ms"), ("for", "ms")];
 
 /// The keys that are written first, in their order.
 const FIRST: [&str; 8] = [COMPLETE, "seed", "scenario", "duration", "recovery", MAX_OUTAGE, EXACT_FAULTS, "faults"];
@@ -66,7 +63,7 @@ fn write(plan: &Plan, indent: &str) -> String {
     block("{", lines, "}", indent)
 }
 
-fn guest_faults(plan: &mut Map<String, Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
+pub(super) fn guest_faults(plan: &mut Map<String, Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
     let list = plan.get_mut(GUESTS).and_then(|guests| guests.get_mut("faults")).and_then(Value::as_array_mut);
     list.into_iter().flatten().filter_map(Value::as_object_mut)
 }
@@ -85,10 +82,8 @@ fn read_durations(fields: &mut Map<String, Value>, keys: [(&str, &str); 2], node
     for (key, serde_key) in keys {
         let Some(length) = node.get(key) else { continue };
         fields.remove(key);
-        if !fields.contains_key(serde_key) {
-            length.nanos()?;
-            fields.insert(serde_key.to_owned(), scalar(&json!(0), serde_key, &length)?);
-        }
+        length.nanos()?;
+        fields.insert(serde_key.to_owned(), scalar(&json!(0), serde_key, &length)?);
     }
     Ok(())
 }
@@ -123,7 +118,7 @@ pub(super) fn read(root: &Node<'_>) -> Result<Plan, String> {
     check(&plan)?;
 
     for (number, node) in [root].into_iter().chain(&others).enumerate() {
-        let Some(list) = node.get("faults").filter(|_| node.get("troubles").is_none()) else { continue };
+        let Some(list) = node.get("faults") else { continue };
         for entry in list.items("a list of faults")? {
             match faults::read(&entry, &plan, Origin::Saved { datacenter: number })? {
                 Entry::Fault { datacenter, fault } => datacenter_mut(&mut plan, datacenter).faults.push(fault),

@@ -36,12 +36,6 @@ impl Template {
         &self.path
     }
 
-    /// Returns the file's JSON as it was written.
-    #[must_use]
-    pub const fn document(&self) -> &Value {
-        &self.document
-    }
-
     /// Returns the plan with the file's own seed.
     #[must_use]
     pub const fn plan(&self) -> &Plan {

@@ -144,8 +144,12 @@ fn hand_written_plan_has_the_faults_of_both_lists() {
 
 #[test]
 fn guest_fault_accepts_its_released_name() {
-    let with = |action: &str| GuestFault::of(&plan(&json!({ "guests": { "faults": [{ "action": action }] } })));
-    assert_eq!(with("cut_off").unwrap(), with("isolate").unwrap());
+    let with = |action: &str| plan(&json!({ "guests": { "faults": [{ "action": action }] } }));
+    let expected = with("isolate");
+    assert_eq!(with("cut_off"), expected);
+    for text in [expected.to_json(), json!(expected).to_string()] {
+        assert_eq!(text.replace("isolate", "cut_off").parse().as_ref(), Ok(&expected));
+    }
 }
 
 #[test]

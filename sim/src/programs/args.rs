@@ -13,12 +13,11 @@ use clap::builder::{
 use regex::Regex;
 
 use super::data::{MAX_INSTANCES, MAX_KEYS, MAX_SERVICES};
-use super::faults::{Action, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Plan, Size, name_of, named, spelling_of};
+use super::faults::{Action, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Size, name_of, named};
 use super::judge::{RuleName, Settings};
 use super::placeholders::Placeholders;
 use super::program::{Program, Role, Template};
 use super::text::shell_word;
-use crate::spelling::Spelling;
 use crate::workspace::processors;
 
 /// The default number of concurrent runs per CPU.
@@ -163,9 +162,6 @@ pub(crate) struct TestArgs {
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     command: Vec<OsString>,
-    /// The spelling of the faults' names in all reports.
-    #[arg(skip)]
-    pub(super) spelling: Spelling,
 }
 
 /// A value of `--allow`.
@@ -173,8 +169,6 @@ pub(crate) struct TestArgs {
 struct Allowed {
     rule: RuleName,
     fault: Action,
-    /// The spelling in which the fault was named.
-    spelling: Spelling,
 }
 
 /// Parses the name of a fault or a set of faults, with an optional minus sign.
@@ -212,7 +206,7 @@ impl TypedValueParser for FaultNames {
 
 fn parse_allowed(text: &str) -> Result<Allowed, String> {
     let (rule, fault) = text.split_once(':').ok_or("expected a rule and a fault, such as two-leaders:stall")?;
-    Ok(Allowed { rule: named(rule, "rule")?, fault: named(fault, "fault")?, spelling: spelling_of(fault) })
+    Ok(Allowed { rule: named(rule, "rule")?, fault: named(fault, "fault")? })
 }
 
 fn parse_service(text: &str) -> Result<(String, usize), String> {
@@ -283,16 +277,9 @@ impl TestArgs {
         self.jobs.unwrap_or_else(|| (JOBS_PER_PROCESSOR * processors()).min(MAX_JOBS))
     }
 
-    /// Returns the spelling in which the options and the given plans name faults.
-    pub(super) fn input_spelling(&self, plans: &[Plan]) -> Spelling {
-        let of_faults = self.faults.iter().map(|name| spelling_of(name.trim_start_matches('-')));
-        let of_allowed = self.allow.iter().map(|allowed| allowed.spelling);
-        of_faults.chain(of_allowed).chain(plans.iter().map(|plan| plan.spelling)).max().unwrap_or_default()
-    }
-
     /// Returns the rule and the name of the fault for each value of `--allow`.
     fn allowed(&self) -> impl Iterator<Item = (RuleName, String)> {
-        self.allow.iter().map(|allowed| (allowed.rule, allowed.fault.name(self.spelling)))
+        self.allow.iter().map(|allowed| (allowed.rule, allowed.fault.name()))
     }
 
     /// Returns the kinds of fault that generated plans may contain.
@@ -432,19 +419,6 @@ mod tests {
         let args = parse("--faults cut-off --allow two-leaders:cut-off").unwrap();
         assert_eq!(args.actions(), [Action::CutOff]);
         assert_eq!(args.allow[0].fault, Action::CutOff);
-    }
-
-    #[test]
-    fn options_are_old_only_if_they_have_the_old_name_and_not_the_new_one() {
-        for (options, expected) in [
-            ("--faults all --allow gave-up:isolate", Spelling::Unset),
-            ("--faults cut-off", Spelling::Old),
-            ("--faults default,-cut-off", Spelling::Old),
-            ("--allow gave-up:cut_off", Spelling::Old),
-            ("--faults isolate-agent --allow gave-up:cut-off", Spelling::New),
-        ] {
-            assert_eq!(parse(options).unwrap().input_spelling(&[]), expected, "{options}");
-        }
     }
 
     #[test]

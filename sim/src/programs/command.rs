@@ -21,7 +21,6 @@ use super::run::Outcome;
 use super::shrink::{REPEATS, Shrunk, shrink};
 use super::text::count;
 use crate::interrupt::{self, is_interrupted};
-use crate::spelling::Spelling;
 
 /// The maximum number of failures that are shrunk. Each search takes minutes.
 const MAX_SHRUNK: usize = 4;
@@ -90,9 +89,8 @@ impl Results {
 }
 
 /// Runs the `test` command and returns its exit code.
-pub(crate) fn test(mut args: TestArgs, spelling: Spelling) -> Result<ExitCode, String> {
+pub(crate) fn test(args: TestArgs) -> Result<ExitCode, String> {
     let given = args.plan.as_deref().map(|path| Plan::load(path, args.size())).transpose()?;
-    args.spelling = spelling.or(args.input_spelling(given.as_deref().unwrap_or_default()));
     let program = args.program()?;
     for folder in
         args.junit.iter().filter_map(|path| path.parent()).chain([args.output.as_path()]).chain(program.logs.as_deref())
@@ -142,12 +140,9 @@ pub(crate) fn test(mut args: TestArgs, spelling: Spelling) -> Result<ExitCode, S
 fn run_seeds(args: &TestArgs, program: &Program, given: Option<&[Plan]>) -> Results {
     let (actions, is_over) = (args.actions(), AtomicBool::new(false));
     let seeds = given.map_or_else(|| args.seeds(), |plans| 0..plans.len() as u64);
-    let plan = |seed: u64| {
-        let plan = match given {
-            Some(plans) => plans[seed as usize].clone(),
-            None => Plan::draw(seed, args.size(), &actions, args.duration),
-        };
-        Plan { spelling: args.spelling, ..plan }
+    let plan = |seed: u64| match given {
+        Some(plans) => plans[seed as usize].clone(),
+        None => Plan::draw(seed, args.size(), &actions, args.duration),
     };
     let (total, first) = (seeds.end - seeds.start, plan(seeds.start));
     let what = count(total as usize, if given.is_some() { "plan" } else { "seed" });

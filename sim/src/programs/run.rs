@@ -197,7 +197,7 @@ impl<'a> Run<'a> {
                 _ if self.plan.fault_limit.is_some() || self.plan.faults.is_empty() => return None,
                 Some(number) => format!(
                     "faults[{number}] of the plan was never injected, because its trigger or target did not occur: {}",
-                    self.plan.faults[number].to_json(self.plan.spelling)
+                    self.plan.faults[number].to_json()
                 ),
                 None if injector.effective().next().is_some() => return None,
                 None => "no fault of the plan had an effect, because no request arrived that it applies to".to_owned(),

@@ -61,10 +61,10 @@ fn saved_plan_with_a_late_fault_runs_with_a_warning() {
     (plan.fault_ms, plan.liveness_ms) = (1_000, 500);
     fs::write(folder.path().join("old.json"), serde_json::to_string(&plan).unwrap()).unwrap();
     fs::write(folder.path().join("new.json"), plan.to_json()).unwrap();
-    for (file, list, length) in [("old.json", "troubles", "trouble_ms"), ("new.json", "faults", "duration")] {
+    for file in ["old.json", "new.json"] {
         let (status, printed) = lictor_sim(folder.path(), &format!("run --plan {file}"));
-        let warning = format!("warning: {file}: {list}[2]: the fault can never fire");
-        assert!(status == 0 && printed.contains(&warning) && printed.contains(&format!("`{length}`")), "{printed}");
+        let warning = format!("warning: {file}: faults[2]: the fault can never fire");
+        assert!(status == 0 && printed.contains(&warning) && printed.contains("`duration`"), "{printed}");
     }
 }
 

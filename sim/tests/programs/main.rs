@@ -35,17 +35,11 @@ struct Finished {
 /// Starts `lictor-sim` in a new temporary folder. If `plan` is not empty, first writes the plan to `plan.json` in that
 /// folder.
 fn start(plan: &str, arguments: &[&str]) -> Running {
-    start_as(None, plan, arguments)
-}
-
-/// Like [`start`], with `release` as the value of `LICTOR_SIM_JSON`.
-fn start_as(release: Option<&str>, plan: &str, arguments: &[&str]) -> Running {
     let folder = tempfile::tempdir().unwrap();
     if !plan.is_empty() {
         std::fs::write(folder.path().join("plan.json"), plan).unwrap();
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_lictor-sim"));
-    command.env_remove("LICTOR_SIM_JSON").envs(release.map(|release| ("LICTOR_SIM_JSON", release)));
     command.args(arguments).current_dir(folder.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Running { child: Some(command.spawn().unwrap()), folder }
 }

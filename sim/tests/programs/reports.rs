@@ -5,7 +5,7 @@ use std::process::Command;
 use lictor_tests::require_program;
 use serde_json::Value;
 
-use crate::{servers, start, start_as, start_plan};
+use crate::{servers, start, start_plan};
 
 const MARKUP: &str = "</pre></svg><script>alert(1)</script>]]> & \"quoted\"";
 
@@ -48,35 +48,22 @@ fn program_output_is_escaped_in_every_report() {
 }
 
 #[test]
-fn renamed_fault_is_reported_as_the_variable_or_else_the_input_says() {
+fn old_name_of_a_fault_is_accepted_and_reported_under_the_new_name() {
     if !require_program("curl") {
         return;
     }
-    let (old, new) = ("cut-off", "isolate-agent");
-    let test = |release, fault: &str, option: &str| {
-        let plan = format!(r#"{{ "faults": [{{ "{fault}": "all" }}] }}"#);
+    let test = |option: &str| {
         let script = "while curl -sf -m 5 {addr}/v1/catalog/services; do sleep 0.5; done; exit 1";
-        start_as(
-            release,
-            &plan,
-            &["test", "--plan=plan.json", servers(), "--copies=1", "--json", option, "--", "sh", "-c", script],
-        )
+        start_plan(r#"{ "cut-off": "all" }"#, &["--copies=1", "--json", option, "--", "sh", "-c", script])
     };
-    let allowed = test(None, old, "--allow=gave-up:cut-off");
-    let runs = [
-        (test(None, old, "--allow=check:stall"), old, new),
-        (test(None, new, "--allow=check:cut-off"), new, old),
-        (test(Some("0.4"), new, "--allow=check:isolate-agent"), old, new),
-        (test(Some("0.5"), old, "--allow=check:cut-off"), new, old),
-    ];
-    for (running, expected, other) in runs {
-        let done = running.finish();
-        let json: Value = serde_json::from_str(&done.expect(1, "gave-up").out).unwrap();
-        assert_eq!([&json["runs"][0]["faults"][0], &json["failure"]["fault"]], [expected; 2]);
-        assert_eq!(json["failure"]["plan"]["faults"][0][expected], "all");
-        assert!(!done.all.contains(other), "{}", done.all);
-    }
-    allowed.finish().expect(0, "after `cut-off`, which --allow accepts");
+    let allowed = test("--allow=gave-up:cut-off");
+    let done = test("--allow=check:cut-off").finish();
+
+    let json: Value = serde_json::from_str(&done.expect(1, "gave-up").out).unwrap();
+    assert_eq!([&json["runs"][0]["faults"][0], &json["failure"]["fault"]], ["isolate-agent"; 2]);
+    assert_eq!(json["failure"]["plan"]["faults"][0]["isolate-agent"], "all");
+    assert!(!done.all.contains("cut-off"), "{}", done.all);
+    allowed.finish().expect(0, "after `isolate-agent`, which --allow accepts");
 }
 
 #[test]

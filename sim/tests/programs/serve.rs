@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use lictor_tests::{Answer, Http, until};
 use rustix::process::Signal;
 
-use crate::{start, start_as};
+use crate::start;
 
 /// Sends a request with additional header lines. Returns `None` if the connection is closed without a response.
 fn ask(address: SocketAddr, line: &str, headers: &str) -> Option<Answer> {
@@ -17,23 +17,18 @@ fn ask(address: SocketAddr, line: &str, headers: &str) -> Option<Answer> {
 }
 
 #[test]
-fn state_is_spelled_as_the_variable_or_else_the_request_says() {
-    for (release, action, state, line_count) in [
-        (None, "isolate", "isolated", 4),
-        (None, "cut", "cut off", 4),
-        (Some("0.4"), "isolate", "cut off", 3),
-        (Some("0.5"), "cut", "isolated", 4),
-    ] {
-        let mut serve = start_as(release, "", &["serve", "--port=0", "--agents=0"]);
+fn both_names_of_the_action_isolate_an_agent() {
+    for action in ["isolate", "cut"] {
+        let mut serve = start("", &["serve", "--port=0", "--agents=0"]);
         let mut lines = BufReader::new(serve.child().stdout.as_mut().unwrap()).lines().map(Result::unwrap);
         let address = |line: String| line.strip_prefix("Control page: http://")?.trim_end_matches('/').parse().ok();
         let control = lines.find_map(address).unwrap();
         let text = |line: &str| ask(control, line, "").unwrap().text().to_owned();
 
-        assert_eq!(text(&format!("POST /{action}/n2")), format!("n2 is {state}\n"));
-        assert_eq!(text(&format!("POST /{action}/n2")), format!("n2 is already {state}\n"));
+        assert_eq!(text(&format!("POST /{action}/n2")), "n2 is isolated\n");
+        assert_eq!(text(&format!("POST /{action}/n2")), "n2 is already isolated\n");
         let status = text("GET /status");
-        assert!(status.lines().nth(1).unwrap().ends_with(state) && status.lines().count() == line_count, "{status}");
+        assert!(status.lines().nth(1).unwrap().ends_with("isolated") && status.lines().count() == 4, "{status}");
     }
 }
 

@@ -14,7 +14,6 @@ use super::plan::{Action, DEFAULT_DELAY, Fault, duration_text};
 use crate::programs::exchange::{Kind, Request};
 use crate::programs::judge::{Ending, Facts};
 use crate::programs::text::copy_name;
-use crate::spelling::{ISOLATED, Spelling};
 
 /// The default duration of faults that make requests fail.
 const ERROR_TIME: Duration = Duration::from_secs(2);
@@ -179,7 +178,6 @@ impl Active {
         (copies, hosts): (Vec<usize>, Vec<u64>),
         trigger: &str,
         wait: Duration,
-        spelling: Spelling,
         facts: &Facts,
         commands: &mut Vec<Command>,
     ) -> Self {
@@ -208,8 +206,8 @@ impl Active {
             is_exact: fault.length.is_some(),
             wait: if is_unlikely { SHORT_WAIT } else { wait },
             label: match hosts.first().filter(|_| fault.action.is_for_host()) {
-                Some(host) => format!("{} n{host}", fault.action.name(spelling)),
-                None => fault.action.name(spelling),
+                Some(host) => format!("{} n{host}", fault.action.name()),
+                None => fault.action.name(),
             },
             copies,
             hosts,
@@ -223,7 +221,7 @@ impl Active {
             delay: fault.delay.unwrap_or(DEFAULT_DELAY),
             delays_until: Duration::ZERO,
         };
-        let text = format!("{}{trigger}", active.describe(facts, spelling));
+        let text = format!("{}{trigger}", active.describe(facts));
         commands.push(Command::Began { copies: active.copies.clone(), label: active.label.clone(), text });
         for &copy in &active.copies {
             match active.action {
@@ -258,18 +256,17 @@ impl Active {
         }
     }
 
-    fn describe(&self, facts: &Facts, spelling: Spelling) -> String {
+    fn describe(&self, facts: &Facts) -> String {
         let who = self.subject(facts);
-        let isolated = ISOLATED.name(spelling);
         match self.action {
             Action::Pause => format!("{who} is paused"),
-            Action::CutOff => format!("the agent of {who} is {isolated} from the cluster"),
+            Action::CutOff => format!("the agent of {who} is isolated from the cluster"),
             Action::Stall => format!("the requests of {who} get no response"),
             Action::Invalidate => format!("the session of {who} is invalidated"),
             Action::DropReply => format!("{who} loses its connection"),
             Action::Kill | Action::Crash => format!("{who} is killed"),
             Action::Reset => format!("the connections of {who} are closed"),
-            Action::Isolate => format!("{who} is {isolated} from the cluster"),
+            Action::Isolate => format!("{who} is isolated from the cluster"),
             Action::IndexBackwards => format!("the index jumps ahead and then goes back for {who}"),
             Action::IndexZero => format!("the watches of {who} get the index 0"),
             Action::SpuriousWake => format!("the watches of {who} wake without a change"),

@@ -7,7 +7,6 @@ use lictor_core::rng::Rng;
 use super::parse::Size;
 use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::Kind;
-use crate::spelling::Spelling;
 
 /// The number of rows of [`FAULTS`] from which the seed selects the first fault. They include every kind of `--faults all`.
 const FIRST_ROWS: usize = 20;
@@ -78,7 +77,6 @@ impl Plan {
             faults,
             fault_limit: Some(duration),
             file: None,
-            spelling: Spelling::Unset,
         }
     }
 }

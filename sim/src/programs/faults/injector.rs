@@ -103,7 +103,7 @@ impl Injector {
         let effective = || self.fired.iter().filter(|fired| fired.is_effective);
         let episode = effective().next_back().map(|last| last.episode);
         let causes = effective().filter(|fired| Some(fired.episode) == episode);
-        causes.map(|fired| fired.fault.action.name(self.plan.spelling)).collect()
+        causes.map(|fired| fired.fault.action.name()).collect()
     }
 
     /// Drops the faults that have not begun.
@@ -230,8 +230,7 @@ impl Injector {
 
     fn begin(&mut self, fault: &Fault, targets: (Vec<usize>, Vec<u64>), trigger: &str, facts: &Facts) {
         self.has_raised_index |= fault.action == Action::IndexBackwards;
-        let active =
-            Active::begin(fault, targets, trigger, self.request_wait, self.plan.spelling, facts, &mut self.commands);
+        let active = Active::begin(fault, targets, trigger, self.request_wait, facts, &mut self.commands);
         let episode = self.fired.last().map_or(0, |last| last.episode) + usize::from(self.has_recovered);
         self.fired.push(Fired { fault: fault.clone(), is_effective: active.is_effective, episode });
         self.active.push((self.fired.len() - 1, active));

@@ -14,5 +14,5 @@ pub(super) use injector::Injector;
 pub(super) use parse::{Size, named};
 pub(super) use plan::{
     Action, DEFAULT_DELAY, Fault, MAX_COPIES, MAX_DELAY, MAX_DURATION, MAX_SERVERS, Plan, Target, duration_text,
-    name_of, spelling_of,
+    name_of,
 };

@@ -6,12 +6,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::{Map, Value};
 
-use super::plan::{
-    Action, Fault, MAX_COPIES, MAX_DELAY, MAX_DURATION, MAX_SERVERS, Plan, Target, name_of, spelling_of,
-};
+use super::plan::{Action, Fault, MAX_COPIES, MAX_DELAY, MAX_DURATION, MAX_SERVERS, Plan, Target, name_of};
 use crate::programs::exchange::Kind;
 use crate::programs::text::{printable, read_file};
-use crate::spelling::Spelling;
 
 /// The maximum number of plans in a folder.
 const MAX_PLANS: usize = 1_000;
@@ -81,13 +78,10 @@ impl Plan {
             faults: Vec::new(),
             fault_limit: None,
             file: None,
-            spelling: Spelling::Unset,
         };
         let faults =
             fields.get("faults").map(|faults| faults.as_array().ok_or("faults: expected a list")).transpose()?;
         for (number, fault) in faults.into_iter().flatten().enumerate() {
-            let keys = fault.as_object().into_iter().flat_map(Map::keys);
-            plan.spelling = keys.map(|key| spelling_of(key)).fold(plan.spelling, Spelling::max);
             let fault = plan.fault(fault).map_err(|why| format!("faults[{number}]: {why}"))?;
             plan.faults.push(fault);
         }
@@ -218,13 +212,8 @@ mod tests {
     fn generated_plans_round_trip_through_json() {
         for seed in 0..30 {
             let drawn = Plan::draw(seed, UNSET, Action::value_variants(), Duration::from_secs(45));
-            let has_renamed_fault = drawn.faults.iter().any(|fault| fault.action == Action::CutOff);
-            for written in [Spelling::Old, Spelling::New] {
-                let spelling = if has_renamed_fault { written } else { Spelling::Unset };
-                let duration = Duration::from_millis(1_500);
-                let plan = Plan { fault_limit: None, duration, spelling, ..drawn.clone() };
-                assert_eq!(Plan::parse(&plan.to_json("copies"), UNSET), Ok(plan));
-            }
+            let plan = Plan { fault_limit: None, duration: Duration::from_millis(1_500), ..drawn };
+            assert_eq!(Plan::parse(&plan.to_json("copies"), UNSET), Ok(plan));
         }
     }
 

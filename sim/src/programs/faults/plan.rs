@@ -8,7 +8,6 @@ use clap::ValueEnum;
 
 use crate::programs::exchange::{Kind, Route};
 use crate::programs::text::{copy_name, printable};
-use crate::spelling::{AGENT_FAULT, Spelling};
 
 pub(in crate::programs) const MAX_SERVERS: u32 = 7;
 pub(in crate::programs) const MAX_COPIES: usize = 16;
@@ -68,8 +67,8 @@ pub(in crate::programs) enum Action {
 
 impl Action {
     /// Returns the fault's name in plans and reports.
-    pub(in crate::programs) fn name(self, spelling: Spelling) -> String {
-        if self == Self::CutOff { AGENT_FAULT.name(spelling).to_owned() } else { name_of(&self) }
+    pub(in crate::programs) fn name(self) -> String {
+        name_of(&self)
     }
 
     /// Returns whether a current Consul can produce this fault by itself.
@@ -103,11 +102,6 @@ impl Action {
     pub(super) const fn is_for_host(self) -> bool {
         matches!(self, Self::Crash | Self::Isolate)
     }
-}
-
-/// Returns the spelling that the name of a fault belongs to. Like the parser, treats `_` as `-`.
-pub(in crate::programs) fn spelling_of(fault: &str) -> Spelling {
-    AGENT_FAULT.spelling_of(&fault.replace('_', "-"))
 }
 
 /// Returns the name of an enum value as it is written in options and plans.
@@ -169,10 +163,10 @@ impl Fault {
     }
 
     /// Formats the fault as a JSON object on one line.
-    pub(in crate::programs) fn to_json(&self, spelling: Spelling) -> String {
+    pub(in crate::programs) fn to_json(&self) -> String {
         let fields = [
             self.at.map(|at| ("at".to_owned(), duration_text(at))),
-            Some((self.action.name(spelling), self.target.to_string())),
+            Some((self.action.name(), self.target.to_string())),
             self.on.map(|kind| ("on".to_owned(), name_of(&kind))),
             (!self.after.is_zero()).then(|| ("after".to_owned(), duration_text(self.after))),
             self.delay.map(|delay| ("by".to_owned(), duration_text(delay))),
@@ -205,8 +199,6 @@ pub(in crate::programs) struct Plan {
     pub(in crate::programs) fault_limit: Option<Duration>,
     /// The file that the plan was read from.
     pub(in crate::programs) file: Option<PathBuf>,
-    /// The spelling of the faults' names, in the plan's JSON and in the reports of its run.
-    pub(in crate::programs) spelling: Spelling,
 }
 
 impl Plan {
@@ -228,8 +220,7 @@ impl Plan {
         let duration = Some(self.duration).filter(|duration| !duration.is_zero());
         let duration =
             duration.map_or_default(|duration| format!("  \"duration\": \"{}\",\n", duration_text(duration)));
-        let faults: Vec<String> =
-            self.faults.iter().map(|fault| format!("\n    {}", fault.to_json(self.spelling))).collect();
+        let faults: Vec<String> = self.faults.iter().map(|fault| format!("\n    {}", fault.to_json())).collect();
         format!(
             "{{\n  \"seed\": {seed},\n  \"servers\": {servers},\n  \"{copies_key}\": {copies},\n{duration}  \"faults\": [{}\n  ]\n}}\n",
             faults.join(",")

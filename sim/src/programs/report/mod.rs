@@ -54,7 +54,7 @@ pub(super) struct RunSummary {
 
 impl RunSummary {
     pub(super) fn of(outcome: &Outcome) -> Self {
-        let faults = outcome.effective.iter().map(|action| action.name(outcome.plan.spelling)).collect();
+        let faults = outcome.effective.iter().map(|action| action.name()).collect();
         Self {
             seed: outcome.plan.seed,
             file: outcome.plan.file.clone(),
@@ -128,12 +128,8 @@ impl Failure {
         let Some((Verdict::Violated(violation), files)) = outcome.verdict.as_ref().zip(self.files.as_ref()) else {
             return format!("{headline}\n{}{story}", if story.is_empty() { "" } else { "\n" });
         };
-        let faults: String = plan
-            .faults
-            .iter()
-            .map(|fault| format!("  {}\n", fault.to_json(plan.spelling)))
-            .collect::<Vec<_>>()
-            .concat();
+        let faults: String =
+            plan.faults.iter().map(|fault| format!("  {}\n", fault.to_json())).collect::<Vec<_>>().concat();
         let allow = outcome
             .cause
             .as_ref()

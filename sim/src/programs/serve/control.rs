@@ -12,7 +12,6 @@ use crate::programs::faults::{Action, DEFAULT_DELAY, Fault, MAX_DELAY, Plan, Tar
 use crate::programs::host::port::plain;
 use crate::programs::live::Live;
 use crate::programs::text::{printable, seconds};
-use crate::spelling::{ISOLATED, SERVE_ACTION, Spelling};
 
 /// The maximum number of faults that are recorded.
 const MAX_FAULTS: usize = 1_000;
@@ -30,19 +29,12 @@ pub(super) struct Control {
     /// The user's actions so far. A fault that is still active has no `length`.
     plan: Plan,
     file: PathBuf,
-    /// The spelling of the latest request to isolate an agent.
-    input_spelling: Spelling,
 }
 
 impl Control {
     /// Creates the controller for a cluster. `plan` must not have any faults yet.
     pub(super) const fn new(addresses: Addresses, plan: Plan, file: PathBuf) -> Self {
-        Self { addresses, plan, file, input_spelling: Spelling::Unset }
-    }
-
-    /// Returns the spelling of the agents' states.
-    fn spelling(&self) -> Spelling {
-        self.plan.spelling.or(self.input_spelling)
+        Self { addresses, plan, file }
     }
 
     /// Returns a JSON plan that replays the user's actions. If a fault is still active, the plan ends that fault at the
@@ -76,8 +68,7 @@ impl Control {
             }
             (&Method::GET, "/plan") => return with_type(self.plan_json(live), "application/json"),
             (&Method::GET, "/status") => {
-                let agents = page::agents(&self.addresses, live, self.spelling());
-                return plain(StatusCode::OK, agents + &page::cluster(live, self.plan.spelling));
+                return plain(StatusCode::OK, page::status(&self.addresses, live));
             }
             (&Method::POST | &Method::PUT, _) => self.act(live, path),
             _ => Err((StatusCode::NOT_FOUND, USAGE.to_owned())),
@@ -109,18 +100,16 @@ impl Control {
             ["latency", name] => self.add_latency(live, name, DEFAULT_DELAY)?,
             ["latency", name, time] => self.add_latency(live, name, parse_delay(time)?)?,
             [verb @ ("crash" | "restart" | "isolate" | "cut" | "heal"), name] => {
-                self.input_spelling = SERVE_ACTION.spelling_of(verb).or(self.input_spelling);
-                let isolated = ISOLATED.name(self.spelling());
                 let verb = if verb == "cut" { "isolate" } else { verb };
                 let host = find_host(live, name)?;
                 match verb {
                     "crash" if !live.cluster.is_running(host) => return conflict(format!("n{host} is already down")),
-                    "isolate" if live.is_isolated(host) => return conflict(format!("n{host} is already {isolated}")),
+                    "isolate" if live.is_isolated(host) => return conflict(format!("n{host} is already isolated")),
                     "restart" if live.cluster.is_running(host) => {
                         return conflict(format!("n{host} is running: crash it first"));
                     }
                     "heal" if !live.is_isolated(host) && !live.delays.contains_key(&host) => {
-                        return conflict(format!("n{host} is not {isolated}"));
+                        return conflict(format!("n{host} is not isolated"));
                     }
                     "crash" => self.inject(live, Action::Crash, host, None)?,
                     "isolate" => self.inject(live, Action::Isolate, host, None)?,
@@ -130,7 +119,7 @@ impl Control {
                         self.recover(live, Action::Latency, host);
                     }
                 }
-                format!("n{host} is {}", page::state(live, host, self.spelling()))
+                format!("n{host} is {}", page::state(live, host))
             }
             _ => return Err((StatusCode::NOT_FOUND, USAGE.to_owned())),
         };
@@ -144,7 +133,7 @@ impl Control {
     fn add_latency(&mut self, live: &mut Live, name: &str, delay: Duration) -> Result<String, Refusal> {
         let host = find_host(live, name)?;
         self.inject(live, Action::Latency, host, Some(delay))?;
-        Ok(format!("n{host} is {}", page::state(live, host, self.spelling())))
+        Ok(format!("n{host} is {}", page::state(live, host)))
     }
 
     /// Begins and records a fault. Only `latency` has a `delay`.

@@ -19,7 +19,6 @@ use super::faults::{MAX_COPIES, MAX_SERVERS, Plan};
 use super::host::port::{self, Arrival, Responder, plain};
 use super::live::Live;
 use crate::interrupt::{self, is_interrupted};
-use crate::spelling::Spelling;
 use control::Control;
 use delays::DelayedResponses;
 use page::Addresses;
@@ -54,13 +53,13 @@ pub(crate) struct Args {
 }
 
 /// Runs the `serve` command until it is interrupted.
-pub(crate) fn serve(args: &Args, spelling: Spelling) -> Result<(), String> {
+pub(crate) fn serve(args: &Args) -> Result<(), String> {
     interrupt::listen().map_err(|why| format!("cannot handle signals: {why}"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|why| format!("cannot start the event loop: {why}"))?.block_on(run(args, spelling))
+    runtime.map_err(|why| format!("cannot start the event loop: {why}"))?.block_on(run(args))
 }
 
-async fn run(args: &Args, spelling: Spelling) -> Result<(), String> {
+async fn run(args: &Args) -> Result<(), String> {
     let (sender, mut arrivals) = mpsc::channel::<Arrival>(QUEUE_LENGTH);
     let mut live =
         Live::new(args.seed, args.servers, args.agents).map_err(|why| format!("cannot start the cluster: {why}"))?;
@@ -75,18 +74,10 @@ async fn run(args: &Args, spelling: Spelling) -> Result<(), String> {
     let mut addresses: Vec<SocketAddr> = listeners.iter().map(|listener| listener.address).collect();
     let addresses =
         Addresses { control: addresses.pop().expect("the control port is the last one"), agents: addresses };
-    show!("{}", page::banner(&addresses, &live, &args.output, spelling));
+    show!("{}", page::banner(&addresses, &live, &args.output));
     let (seed, servers, copies) = (args.seed, args.servers, args.agents);
-    let plan = Plan {
-        seed,
-        servers,
-        copies,
-        duration: Duration::ZERO,
-        faults: Vec::new(),
-        fault_limit: None,
-        file: None,
-        spelling,
-    };
+    let plan =
+        Plan { seed, servers, copies, duration: Duration::ZERO, faults: Vec::new(), fault_limit: None, file: None };
     let mut control = Control::new(addresses, plan, args.output.clone());
     let mut open: Vec<Open> = Vec::new();
     let mut delayed = DelayedResponses::default();

@@ -9,7 +9,6 @@ use crate::programs::faults::duration_text;
 use crate::programs::live::Live;
 use crate::programs::report::document;
 use crate::programs::text::count;
-use crate::spelling::{ISOLATED, Spelling};
 
 /// The addresses that `serve` listens on.
 #[derive(Debug)]
@@ -26,17 +25,16 @@ fn role(live: &Live, host: u64) -> &'static str {
     }
 }
 
-pub(super) fn state(live: &Live, host: u64, spelling: Spelling) -> String {
-    let isolated = ISOLATED.name(spelling);
+pub(super) fn state(live: &Live, host: u64) -> String {
     let state = match (live.cluster.is_running(host), live.is_isolated(host)) {
-        (true, false) => "running".to_owned(),
-        (true, true) => isolated.to_owned(),
-        (false, false) => "down".to_owned(),
-        (false, true) => format!("down and {isolated}"),
+        (true, false) => "running",
+        (true, true) => "isolated",
+        (false, false) => "down",
+        (false, true) => "down and isolated",
     };
     match live.delays.get(&host) {
         Some(delay) => format!("{state}, with a latency of {}", duration_text(*delay)),
-        None => state,
+        None => state.to_owned(),
     }
 }
 
@@ -68,16 +66,11 @@ fn catalog_state(live: &Live, host: u64) -> &'static str {
     }
 }
 
-/// Formats one status line for each agent.
-pub(super) fn agents(addresses: &Addresses, live: &Live, spelling: Spelling) -> String {
-    let line =
-        |(host, address)| format!("n{host:<3} {address}  {:<12}  {}\n", role(live, host), state(live, host, spelling));
-    (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat()
-}
-
-/// Formats the status line of the cluster. Scripts for 0.4.0 take every line for an agent, so they get no such line.
-pub(super) fn cluster(live: &Live, spelling: Spelling) -> String {
-    if spelling == Spelling::Old { String::new() } else { format!("{}\n", writes(live).0) }
+/// Formats one line for each agent, and a last line about writes.
+pub(super) fn status(addresses: &Addresses, live: &Live) -> String {
+    let line = |(host, address)| format!("n{host:<3} {address}  {:<12}  {}\n", role(live, host), state(live, host));
+    let agents = (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat();
+    format!("{agents}{}\n", writes(live).0)
 }
 
 fn commands(control: SocketAddr) -> String {
@@ -96,10 +89,10 @@ fn commands(control: SocketAddr) -> String {
         .concat()
 }
 
-pub(super) fn banner(addresses: &Addresses, live: &Live, file: &Path, spelling: Spelling) -> String {
+pub(super) fn banner(addresses: &Addresses, live: &Live, file: &Path) -> String {
     format!(
         "{}\nexport CONSUL_HTTP_ADDR={}\n{}\nControl page: http://{}/\nActions are saved in {}. Press Ctrl-C to stop.\n",
-        agents(addresses, live, spelling) + &cluster(live, spelling),
+        status(addresses, live),
         addresses.agents[addresses.agents.len() - 1],
         commands(addresses.control),
         addresses.control,
@@ -125,7 +118,7 @@ pub(super) fn page(addresses: &Addresses, live: &Live, plan: &str) -> String {
                     td { "n" (host) }
                     td { code { (address) } }
                     td { (role(live, host)) }
-                    td.wrong[!is_running || is_isolated || is_slow] { (state(live, host, Spelling::New)) }
+                    td.wrong[!is_running || is_isolated || is_slow] { (state(live, host)) }
                     td { (catalog_state(live, host)) }
                     td {
                         @if is_running { (button(&format!("crash/n{host}"), "Crash")) }

@@ -17,7 +17,7 @@ const USUAL_ROUNDS: u8 = 8;
 
 const STARTUP_TESTS: [&str; 3] = ["gossip", "membership", "certificates"];
 
-/// Other names for tests in the setting `components`.
+/// The names that older plans use in the setting `components`, each with its current name.
 const ALIASES: [(&str, &str); 7] = [
     ("raft_group", "raft/group"),
     ("log_files", "storage/writer"),
