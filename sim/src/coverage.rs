@@ -5,7 +5,7 @@
 
 use lictor_core::reach;
 
-use crate::fault::{KINDS, Needs};
+use crate::fault::{DrawnBy, Needs, kinds};
 use crate::scenario::ScenarioName;
 use crate::stats::{Counts, Stats};
 
@@ -43,8 +43,7 @@ pub fn unreached() -> Vec<&'static str> {
 pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
     let mut counts: Vec<(&str, Counts)> = vec![("clients", vec![("operations", stats.operations())])];
     let faults = |may_happen: fn(Needs) -> bool| {
-        // Only `mixed` and `mistakes` draw the faults that are not in this list.
-        let kinds = KINDS.into_iter().filter(|kind| may_happen(kind.needs) && !kind.is_routine());
+        let kinds = kinds().filter(|kind| may_happen(kind.needs) && kind.drawn_by != DrawnBy::Scenario);
         kinds.map(|kind| (kind.key, stats.faults.get(kind.name).copied().unwrap_or_default())).collect()
     };
     let groups = |titles: &'static [&'static str]| titles.iter().map(|title| (*title, stats.group(title)));

@@ -27,7 +27,7 @@ use crate::workload::{
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 use preset::{ClientAgents, Preset, Scale};
-pub use table::{SCENARIOS, all};
+pub use table::all;
 
 /// A template from which plans are generated.
 #[derive(Debug)]

@@ -105,7 +105,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::fault::{Kind, ScheduledFault, Target, kinds, members};
+    use crate::fault::{DrawnBy, Kind, ScheduledFault, Target, kinds, members, routine};
     use crate::scenario;
 
     #[test]
@@ -128,7 +128,8 @@ mod tests {
         assert!(sizes.into_iter().eq(1..=7));
         let of_machines: BTreeSet<&str> = drawn("kv").chain(drawn("operations")).flat_map(faults).collect();
         let needs_no_others = |kind: &&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
-        let expected = crate::fault::KINDS.into_iter().filter(needs_no_others).map(|kind| kind.name);
+        let general = kinds().filter(needs_no_others).filter(|kind| kind.drawn_by != DrawnBy::Scenario);
+        let expected = general.chain([&routine::FullDisks::KIND, &routine::Bandwidth::KIND]).map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());
         let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations", "mistakes", "mixed"]
             .into_iter()

@@ -40,7 +40,7 @@ pub enum Blow {
 fault! {
     /// The simulator waits until an agent performs a given action (the `moment` field), and then injects a fault (the
     /// `blow` field).
-    Aimed("aimed", "aimed strike", Nothing) {
+    Aimed("aimed", "aimed strike", Nothing, Schedule) {
         /// Action that triggers the fault.
         moment: Moment = Moment::Leads,
         /// Fault to inject.

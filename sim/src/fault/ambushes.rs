@@ -94,7 +94,7 @@ fn draw_delay(rng: &mut Rng) -> u64 {
 fault! {
     /// Like `aimed`, but the `moment` can also be a restart or any marked branch of the engine, and the fault can strike
     /// several times.
-    Ambush("ambush", "ambush", Nothing) {
+    Ambush("ambush", "ambush", Nothing, Scenario) {
         /// Event that triggers the fault.
         moment: Trigger = Trigger::Action(Moment::Leads),
         /// Fault to inject.
@@ -178,7 +178,7 @@ impl Fault for Ambush {
 
 fault! {
     /// A fault hits a host, and hits it again during each recovery.
-    Relapse("relapse", "relapse", Nothing) {
+    Relapse("relapse", "relapse", Nothing, Scenario) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Fault to inject.
@@ -221,7 +221,7 @@ impl Fault for Relapse {
 
 fault! {
     /// The operator transfers the leadership to a server, and repeats the request until that server leads.
-    Handover("handover", "handover", Nothing) {
+    Handover("handover", "handover", Nothing, Scenario) {
         /// The next leader.
         target: Target = Target::Follower,
         /// Time until the operator gives up.

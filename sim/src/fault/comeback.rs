@@ -26,7 +26,7 @@ fault! {
     /// Client agents are paused or cut off, and new machines take their names. The old machines return once their
     /// replacements have settled, and run for up to 10 s or until the next fault. Waits for a healthy cluster of at least
     /// three servers.
-    Comeback("comeback", "comeback of replaced machines", Pool) {
+    Comeback("comeback", "comeback of replaced machines", Pool, Scenario) {
         /// Number of client agents, counted from the last host.
         count: usize = 1,
         /// Whether the old machines are paused. Otherwise they keep running behind a partition.

@@ -7,18 +7,16 @@ use lictor_core::time::Duration;
 use super::draw::draw_common;
 use super::machines::Crash;
 use super::routine::Bandwidth;
-use super::{Common, Fault, Frame, Kind, ScheduledFault, Severity, Target, fault, of_kind};
+use super::{Common, Fault, Frame, ScheduledFault, Severity, Target, fault, of_kind};
 use crate::event_log::name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
 use crate::plan::Plan;
 
-pub(super) const KINDS: [&Kind; 2] = [&Reset::KIND, &CutFromServers::KIND];
-
 fault! {
     /// A firewall resets all connections of a host, whose agent keeps running. Both sides notice the reset.
-    Reset("reset", "connection reset", Nothing) {
+    Reset("reset", "connection reset", Nothing, Scenario) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until messages pass again.
@@ -47,7 +45,7 @@ impl Fault for Reset {
 
 fault! {
     /// A server is isolated from the other servers, but client agents still reach it.
-    CutFromServers("cut_from_servers", "cut from the servers", Nothing) {
+    CutFromServers("cut_from_servers", "cut from the servers", Nothing, Scenario) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Duration of the partition.

@@ -21,7 +21,7 @@ const LONGEST_MILD_MS: u64 = 8_000;
 
 fault! {
     /// Every sync on a host's disk takes longer.
-    SlowDisk("slow_disk", "slow disk", Nothing) {
+    SlowDisk("slow_disk", "slow disk", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Slowdown factor.
@@ -51,7 +51,7 @@ impl Fault for SlowDisk {
 
 fault! {
     /// A host takes longer to write files other than the raft log, such as snapshots.
-    SlowFileTasks("slow_jobs", "slow file tasks", Nothing) {
+    SlowFileTasks("slow_jobs", "slow file tasks", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Slowdown factor.
@@ -81,7 +81,7 @@ impl Fault for SlowFileTasks {
 
 fault! {
     /// A host's disk is full, or has only `spare` bytes free.
-    FullDisk("full_disk", "full disk", Nothing) {
+    FullDisk("full_disk", "full disk", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Remaining free space, in bytes.
@@ -120,7 +120,7 @@ impl Fault for FullDisk {
 
 fault! {
     /// The next sync on a host's disk fails. The agent process exits, and some unsynced changes are lost.
-    FailedSync("failed_sync", "failed sync", Nothing) {
+    FailedSync("failed_sync", "failed sync", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
     }
@@ -150,7 +150,7 @@ impl Fault for FailedSync {
 fault! {
     /// A disk acknowledges syncs without performing them, and then the host loses power. The operator replaces the disk
     /// with an empty one. Skipped if losing this host could cost the cluster its quorum.
-    LyingSyncs("lying_syncs", "lying syncs", Members) {
+    LyingSyncs("lying_syncs", "lying syncs", Members, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until the power loss.
@@ -202,7 +202,7 @@ impl Fault for LyingSyncs {
 fault! {
     /// A host's disk is replaced with an empty one. The host then rejoins the cluster as a new server with a new ID.
     /// Skipped if losing this host could cost the cluster its quorum.
-    Wipe("wipe", "wipe", Members) {
+    Wipe("wipe", "wipe", Members, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until the agent restarts.
@@ -253,7 +253,7 @@ impl FileKind {
 fault! {
     /// A host loses power, and one bit flips in one of its files. If the server needs the corrupted data, it must
     /// detect the corruption and refuse to start. Skipped if losing this host could cost the cluster its quorum.
-    BitRot("rot", "bit rot", Members) {
+    BitRot("rot", "bit rot", Members, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Type of file to corrupt.
@@ -284,7 +284,7 @@ impl Fault for BitRot {
 fault! {
     /// A host loses power, and one of its files is truncated, emptied or deleted. The server must detect the missing
     /// data. Skipped if losing this host could cost the cluster its quorum.
-    LostFiles("lost_files", "lost files", Members) {
+    LostFiles("lost_files", "lost files", Members, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Type of file to damage.
@@ -318,7 +318,7 @@ fault! {
     /// detect the loss when it restarts. Detection is not required if only the most recent writes were zeroed, because
     /// the log then looks as if the power loss had interrupted those writes. Skipped if losing this host could cost the
     /// cluster its quorum.
-    ZeroedLog("zeroed_log", "zeroed log", Members) {
+    ZeroedLog("zeroed_log", "zeroed log", Members, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Part of the log that is lost.
@@ -356,7 +356,7 @@ fault! {
     /// an uncommitted write. The operator recovers the cluster from that server by writing the recovery file
     /// `raft/peers.json`. The run fails if the recovery loses a committed entry. Skipped unless all servers agree on
     /// the raft configuration.
-    LostEnds("lost_ends", "lost ends", Recovery) {
+    LostEnds("lost_ends", "lost ends", Recovery, Supplement) {
         /// Part of the log that each server loses. The exception is the server used for recovery, which loses only one
         /// uncommitted write.
         end: LogPart = LogPart::Tenth,

@@ -9,7 +9,7 @@ use super::network::Partition;
 use super::newcomers::TakenName;
 use super::replacement::Replacement;
 use super::strangers::Stranger;
-use super::{Common, KINDS, Needs, ScheduledFault, Severity, Target};
+use super::{Common, DrawnBy, Needs, ScheduledFault, Severity, Target, kinds};
 use crate::kernel::rng::RngExt as _;
 
 /// Parameters for generating a fault schedule.
@@ -43,10 +43,11 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
         .filter(|(has, _)| *has)
         .map(|(_, need)| *need)
         .collect();
-    let mut weights = [0; KINDS.len()];
+    let kinds: Vec<_> = kinds().filter(|kind| kind.drawn_by == DrawnBy::Schedule).collect();
+    let mut weights = vec![0; kinds.len()];
     // Enable only some fault types, because bugs that need several faults of one type would otherwise rarely appear.
     let share = *rng.pick(&[2, 4, 8, 1]);
-    for (weight, kind) in weights.iter_mut().zip(KINDS).filter(|(_, kind)| !kind.is_generated_separately()) {
+    for (weight, kind) in weights.iter_mut().zip(&kinds) {
         *weight = if rng.one_in(share) { *rng.pick(&[1, 1, 4]) } else { 0 };
         // Favor the faults that are specific to this scenario.
         *weight += u64::from(kind.needs != Needs::Nothing && rng.one_in(2));
@@ -58,7 +59,7 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     let mut at_ms = rng.between(0, gap);
     while at_ms < fault_ms {
         let common = draw_common(rng, frame);
-        let kind = KINDS[draw_weighted(rng, &weights)];
+        let kind = kinds[draw_weighted(rng, &weights)];
         faults.push(ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) });
         // Sometimes faults coincide.
         at_ms += if rng.one_in(3) { rng.between(0, 50) } else { rng.between(0, gap * 2) };

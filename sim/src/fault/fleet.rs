@@ -18,7 +18,8 @@ use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
 use crate::plan::Plan;
 
-pub(super) const KINDS: [&Kind; 7] = [
+/// The faults that give each host a service and a session.
+const KINDS: [&Kind; 7] = [
     &Successor::KIND,
     &Blackout::KIND,
     &BlockedPort::KIND,
@@ -44,7 +45,7 @@ fn end_after(world: &World, ms: u64) -> Instant {
 fault! {
     /// A machine dies, and another takes its name, with an empty disk and a new node ID. Waits for a healthy cluster of
     /// at least three servers.
-    Successor("successor", "successor under the same name", Pool) {
+    Successor("successor", "successor under the same name", Pool, Scenario) {
         /// Affected host.
         target: Target = Target::Follower,
         /// Time until the successor starts.
@@ -86,7 +87,7 @@ impl Fault for Successor {
 
 fault! {
     /// All hosts lose power. One stays down, and the others restart within a second.
-    Blackout("blackout", "blackout", Pool) {
+    Blackout("blackout", "blackout", Pool, Scenario) {
         /// The host that stays down.
         target: Target = Target::Follower,
         /// Time until that host restarts.
@@ -122,7 +123,7 @@ pub enum Port {
 
 fault! {
     /// A firewall silently drops the traffic of one port. The host's other port keeps working.
-    BlockedPort("blocked_port", "blocked port", Pool) {
+    BlockedPort("blocked_port", "blocked port", Pool, Scenario) {
         /// Affected host.
         target: Target = Target::Leader,
         /// The blocked port.
@@ -161,7 +162,7 @@ impl Fault for BlockedPort {
 
 fault! {
     /// The service of a host stops, so its check fails. The agent keeps running.
-    DeadService("dead_service", "dead service", Pool) {
+    DeadService("dead_service", "dead service", Pool, Scenario) {
         /// Affected host.
         target: Target = Target::Follower,
         /// Duration of the fault.
@@ -191,7 +192,7 @@ impl Fault for DeadService {
 fault! {
     /// The operator replaces the token of the hosts' services, and deletes the old one too early. Skipped without access
     /// control.
-    RotatedToken("rotated_token", "rotated token", Pool) {
+    RotatedToken("rotated_token", "rotated token", Pool, Scenario) {
         /// Time until the services register with the new token.
         ms: u64 = 15_000,
     }

@@ -35,7 +35,7 @@ fault! {
     /// node ID or the name of an existing member. A copied ID simulates a cloned data directory. A copied name is
     /// written in uppercase, so it differs from the member's name only in case. Skipped if the cluster could not
     /// tolerate losing that member.
-    Impostor("impostor", "impostor", Pool) {
+    Impostor("impostor", "impostor", Pool, Schedule) {
         /// Member to impersonate.
         target: Target = Target::Leader,
         /// Attribute that the impostor copies.

@@ -25,7 +25,7 @@ const DECIDES_WITHIN: Duration = Duration::from_secs(8);
 fault! {
     /// All followers leave and return as non-voters, and the leader is asked to leave before they are promoted. Waits for
     /// a healthy cluster of at least three servers.
-    LastVoter("last_voter", "leave of the last voter", Pool) {
+    LastVoter("last_voter", "leave of the last voter", Pool, Scenario) {
         /// Time until the last voter restarts.
         down_ms: u64 = 5_000,
         /// Whether the followers return with empty disks.

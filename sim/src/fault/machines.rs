@@ -15,7 +15,7 @@ const LONGEST_MILD_MS: u64 = 3_000;
 fault! {
     /// The agent process crashes and restarts later. The host keeps running, so data written to the page cache
     /// survives.
-    Crash("crash", "crash", Nothing) {
+    Crash("crash", "crash", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until the agent restarts.
@@ -39,7 +39,7 @@ impl Fault for Crash {
 
 fault! {
     /// A host loses power, and some of its unsynced data is lost.
-    PowerCut("power_cut", "power cut", Nothing) {
+    PowerCut("power_cut", "power cut", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until the agent restarts.
@@ -78,7 +78,7 @@ fn take_down(world: &mut World, fault: &dyn Fault, target: Target, down_ms: u64,
 
 fault! {
     /// All hosts lose power at the same time, and restart one by one.
-    PowerLoss("power_loss", "power loss", Nothing) {
+    PowerLoss("power_loss", "power loss", Nothing, Schedule) {
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,
     }
@@ -100,7 +100,7 @@ impl Fault for PowerLoss {
 
 fault! {
     /// A host is paused: no code runs and incoming messages queue up, but the host's clock keeps advancing.
-    Pause("pause", "pause", Nothing) {
+    Pause("pause", "pause", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Duration of the fault.
@@ -137,7 +137,7 @@ impl Fault for Pause {
 fault! {
     /// The thread that runs an agent's state machine stalls, but the agent's other threads keep serving reads. These
     /// reads see the state as it was before the stall.
-    Stall("stall", "stall", Nothing) {
+    Stall("stall", "stall", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Duration of the fault.
@@ -163,7 +163,7 @@ impl Fault for Stall {
 
 fault! {
     /// A host's clock runs faster or slower for the rest of the run.
-    Drift("drift", "clock drift", Nothing) {
+    Drift("drift", "clock drift", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Change of the clock's rate. A negative value slows the clock.
@@ -189,7 +189,7 @@ impl Fault for Drift {
 
 fault! {
     /// A host's wall clock jumps forward or backward. A running agent notices within about five seconds.
-    ClockJump("clock_jump", "clock jump", Nothing) {
+    ClockJump("clock_jump", "clock jump", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Size of the jump. A negative value sets the clock back.

@@ -14,7 +14,7 @@ use crate::kernel::{World, log_fault};
 fault! {
     /// A host goes down and restarts at a different address. Skipped if losing this host could cost the cluster its
     /// quorum.
-    Move("move", "move", Members) {
+    Move("move", "move", Members, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until the agent restarts.
@@ -39,7 +39,7 @@ impl Fault for Move {
 
 fault! {
     /// The operator temporarily removes a server from the raft configuration. The server's agent process keeps running.
-    Decommission("dismissal", "decommission", Operator) {
+    Decommission("dismissal", "decommission", Operator, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Duration of the fault.
@@ -76,7 +76,7 @@ fault! {
     /// All hosts get new addresses at once. The servers can no longer find each other, so the operator lists the new
     /// addresses in each server's recovery file, `raft/peers.json`. Skipped unless all servers agree on the raft
     /// configuration.
-    Renumber("renumber", "renumbering", Members) {
+    Renumber("renumber", "renumbering", Members, Supplement) {
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,
     }
@@ -100,7 +100,7 @@ fault! {
     /// An agent leaves the gossip pool gracefully and stops. A server leaves only if the remaining servers form a
     /// quorum. Servers always rejoin later, so setting the `then` field to `never` or `dies` affects only client
     /// agents.
-    Leave("leave", "leave", Pool) {
+    Leave("leave", "leave", Pool, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until the agent restarts.

@@ -53,7 +53,7 @@ const DRAWN: [MessageType; 30] = {
 
 fault! {
     /// The network drops, holds or repeats one type of message. Other messages overtake a held one.
-    Intercept("intercept", "intercepted messages", Nothing) {
+    Intercept("intercept", "intercepted messages", Nothing, Scenario) {
         /// Type of message.
         message: MessageType = MessageType::Appended,
         /// What happens to the messages.

@@ -96,13 +96,23 @@ pub enum Needs {
     Operator,
     /// A gossip pool whose agents manage their own membership.
     Pool,
-    /// The fault requires an encrypted gossip pool. Such faults are generated separately from the main fault schedule.
+    /// The fault requires an encrypted gossip pool.
     Encryption,
-    /// The cluster needs an operator to recover it manually. Faults with this requirement are generated separately from
-    /// the main fault schedule.
+    /// The cluster needs an operator to recover it manually.
     Recovery,
-    /// The fault needs more than one datacenter. Such faults are generated separately from the main schedule.
+    /// The fault needs more than one datacenter.
     Datacenters,
+}
+
+/// The part of a generated plan that draws a kind of fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DrawnBy {
+    /// The main fault schedule.
+    Schedule,
+    /// A generator of its own, which supplements the main schedule of suitable clusters.
+    Supplement,
+    /// Only particular scenarios, such as `mixed`, `mistakes` or `operations`.
+    Scenario,
 }
 
 /// A kind of fault. Faults of each kind can be generated from a seed and read from a plan.
@@ -114,6 +124,7 @@ pub struct Kind {
     pub name: &'static str,
     /// What a cluster requires in order to recover from the fault.
     pub needs: Needs,
+    pub(crate) drawn_by: DrawnBy,
     /// The lines of the fault's description.
     about: &'static [&'static str],
     /// The fault's settings in a plan.
@@ -150,7 +161,7 @@ pub(crate) struct Common {
 macro_rules! fault {
     (
         $(#[doc = $doc:literal])*
-        $name:ident($key:literal, $text:literal, $needs:ident) {
+        $name:ident($key:literal, $text:literal, $needs:ident, $drawn_by:ident) {
             $($(#[doc = $field_doc:literal])* $field:ident: $type:ty = $default:expr,)+
         }
     ) => {
@@ -166,6 +177,7 @@ macro_rules! fault {
                 key: $key,
                 name: $text,
                 needs: $crate::fault::Needs::$needs,
+                drawn_by: $crate::fault::DrawnBy::$drawn_by,
                 about: &[$($doc),*],
                 fields: &[$($crate::fault::Field {
                     key: stringify!($field),
@@ -217,19 +229,11 @@ pub(crate) use of_kind;
 
 /// Returns all fault types that can be generated from a seed and read from a plan.
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {
-    let aimed = [
-        &ambushes::Ambush::KIND,
-        &ambushes::Relapse::KIND,
-        &ambushes::Handover::KIND,
-        &messages::Intercept::KIND,
-        &rare_choices::RareChoice::KIND,
-    ];
-    let later = [&runaway::Runaway::KIND, &upkeep::GracefulRestart::KIND];
-    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed).chain(later).chain(fleet::KINDS)
+    KINDS.iter().copied()
 }
 
-/// The fault types of version 0.3.0. The length is part of the type, so only [`kinds`] includes later ones.
-pub const KINDS: [&Kind; 34] = [
+/// All fault types. Their order determines which faults a seed draws.
+const KINDS: &[&Kind] = &[
     &machines::Crash::KIND,
     &machines::PowerCut::KIND,
     &machines::PowerLoss::KIND,
@@ -264,6 +268,27 @@ pub const KINDS: [&Kind; 34] = [
     &replacement::Replacement::KIND,
     &routine::FullDisks::KIND,
     &routine::Bandwidth::KIND,
+    &connections::Reset::KIND,
+    &connections::CutFromServers::KIND,
+    &mistakes::Emptied::KIND,
+    &mistakes::Exchange::KIND,
+    &mistakes::RollingReplacement::KIND,
+    &mistakes::SecondCluster::KIND,
+    &mistakes::SecondFounding::KIND,
+    &ambushes::Ambush::KIND,
+    &ambushes::Relapse::KIND,
+    &ambushes::Handover::KIND,
+    &messages::Intercept::KIND,
+    &rare_choices::RareChoice::KIND,
+    &runaway::Runaway::KIND,
+    &upkeep::GracefulRestart::KIND,
+    &fleet::Successor::KIND,
+    &fleet::Blackout::KIND,
+    &fleet::BlockedPort::KIND,
+    &fleet::DeadService::KIND,
+    &fleet::RotatedToken::KIND,
+    &last_voter::LastVoter::KIND,
+    &comeback::Comeback::KIND,
 ];
 
 fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dyn Fault>, serde_json::Error> {
@@ -321,19 +346,6 @@ impl Kind {
             given.entry(field.key).or_insert_with(field.default);
         }
         Ok(settings)
-    }
-
-    /// Returns whether faults of this type are generated separately from the main schedule.
-    fn is_generated_separately(&self) -> bool {
-        matches!(self.needs, Needs::Encryption | Needs::Recovery | Needs::Datacenters)
-            || [replacement::Replacement::KIND.key, members::Renumber::KIND.key].contains(&self.key)
-            || self.is_routine()
-            || mistakes::KINDS.iter().any(|kind| kind.key == self.key)
-    }
-
-    /// Returns whether this fault type is exclusive to the `operations` scenario.
-    pub(crate) fn is_routine(&self) -> bool {
-        [routine::FullDisks::KIND.key, routine::Bandwidth::KIND.key].contains(&self.key)
     }
 }
 

@@ -144,7 +144,7 @@ const fn is_low(host: usize, bridge: usize, hosts: usize) -> bool {
 
 fault! {
     /// The network is partitioned, and messages across the partition are lost.
-    Partition("partition", "partition", Nothing) {
+    Partition("partition", "partition", Nothing, Schedule) {
         /// Shape of the partition.
         cut: Cut = Cut::Alone(Target::Leader),
         /// Duration of the fault.
@@ -190,7 +190,7 @@ impl Fault for Partition {
 fault! {
     /// The network is partitioned, but messages are buffered instead of lost, as on a TCP connection. The buffered
     /// messages arrive late, when the partition heals.
-    Backlog("backlog", "backlog", Nothing) {
+    Backlog("backlog", "backlog", Nothing, Schedule) {
         /// Shape of the partition.
         cut: Cut = Cut::Alone(Target::Leader),
         /// Duration of the fault.
@@ -222,7 +222,7 @@ impl Fault for Backlog {
 
 fault! {
     /// The network drops, duplicates and delays messages.
-    Lossy("weather", "lossy network", Nothing) {
+    Lossy("weather", "lossy network", Nothing, Schedule) {
         /// Share of the messages that are dropped. The default also applies if a plan sets only other fields.
         loss_ppm: u32 = 100_000,
         /// Share of the messages that are duplicated.
@@ -274,7 +274,7 @@ impl Fault for Lossy {
 
 fault! {
     /// All messages from one host are delayed.
-    SlowLink("slow_link", "slow link", Nothing) {
+    SlowLink("slow_link", "slow link", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Additional latency.
@@ -304,7 +304,7 @@ impl Fault for SlowLink {
 
 fault! {
     /// Large messages from one host are dropped or delayed.
-    NarrowLink("narrow_link", "narrow link", Nothing) {
+    NarrowLink("narrow_link", "narrow link", Nothing, Schedule) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Size in bytes above which a message counts as large.
@@ -363,7 +363,7 @@ impl Fault for NarrowLink {
 
 fault! {
     /// Every message is delivered a second time after a delay. The copies arrive in the same order as the originals.
-    Duplication("echo", "duplication", Nothing) {
+    Duplication("echo", "duplication", Nothing, Schedule) {
         /// Delay of the second copy.
         after_ms: u64 = 100,
         /// Duration of the fault.

@@ -11,7 +11,7 @@ fault! {
     /// A new server forms a separate cluster under the name of an existing datacenter, and joins the WAN gossip pool,
     /// which connects the servers of all datacenters. The new server keeps running until the run ends. The run fails if
     /// another server sends the new server a request that is meant for the existing datacenter.
-    TakenName("taken_name", "taken name", Datacenters) {
+    TakenName("taken_name", "taken name", Datacenters, Supplement) {
         /// The datacenter whose name the new server uses.
         datacenter: usize = 0,
     }

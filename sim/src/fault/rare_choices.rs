@@ -10,7 +10,7 @@ use crate::kernel::{CheckOutcome, PERMANENT, World, log_fault};
 
 fault! {
     /// All agents often take one unusual but valid action, until the faults end.
-    RareChoice("rare_choice", "rare choice", Nothing) {
+    RareChoice("rare_choice", "rare choice", Nothing, Scenario) {
         /// The action.
         choice: Choice = Choice::EarlySnapshot,
         /// An agent takes one in this many of its opportunities.

@@ -18,7 +18,7 @@ fault! {
     /// the servers one at a time, without losing the quorum. Each new server has an empty disk and a new address. When
     /// the partition heals, all server addresses that the client agents know are outdated, so the client agents must
     /// find the new servers by resolving the host names in their configuration.
-    Replacement("replacement", "replacement of all servers", Pool) {
+    Replacement("replacement", "replacement of all servers", Pool, Supplement) {
         /// Maximum duration of the partition. After this time, the partition heals even if some servers have not been
         /// replaced.
         ms: u64 = 60_000,

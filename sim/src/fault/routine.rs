@@ -18,7 +18,7 @@ const GAP_MS: u64 = 15_000;
 
 fault! {
     /// The disks of a majority of the servers are full.
-    FullDisks("full_disks", "majority of full disks", Nothing) {
+    FullDisks("full_disks", "majority of full disks", Nothing, Scenario) {
         /// Whether writes to preallocated space also fail, as on a copy-on-write file system.
         copy_on_write: bool = false,
         /// Whether the leader restarts halfway through the fault.
@@ -61,7 +61,7 @@ impl Fault for FullDisks {
 fault! {
     /// A host's inbound bandwidth is limited. If the downtime is not zero, the agent also crashes when the limit
     /// starts, and has to catch up over the slow link after it restarts.
-    Bandwidth("bandwidth", "limited bandwidth", Nothing) {
+    Bandwidth("bandwidth", "limited bandwidth", Nothing, Scenario) {
         /// Affected host.
         target: Target = Target::Follower,
         /// Inbound bandwidth from other agents in bytes per second. Gossip does not count, but waits behind other

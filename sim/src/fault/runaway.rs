@@ -12,7 +12,7 @@ use crate::kernel::{CheckOutcome, World, log_fault};
 
 fault! {
     /// A client writes as fast as it can, while the servers have a small storage quota and a low write rate.
-    Runaway("runaway", "runaway client", Nothing) {
+    Runaway("runaway", "runaway client", Nothing, Scenario) {
         /// The host whose agent the client uses.
         target: Target = Target::Follower,
         /// The records that the client creates.

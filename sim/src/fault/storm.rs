@@ -12,7 +12,7 @@ use super::members::Renumber;
 use super::messages::Intercept;
 use super::mistakes::{Emptied, Exchange, RollingReplacement};
 use super::network::{Backlog, Partition};
-use super::{Common, Frame, KINDS, Kind, Needs, ScheduledFault, Target, episodes};
+use super::{Common, DrawnBy, Frame, Kind, Needs, ScheduledFault, Target, episodes, kinds};
 use crate::kernel::aims::{Moment, Trigger};
 use crate::kernel::messages::MessageType;
 use crate::kernel::rng::RngExt as _;
@@ -109,11 +109,11 @@ pub(crate) fn add_outage(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
 fn draw_kinds(rng: &mut Rng, frame: Frame) -> (Vec<&'static Kind>, Vec<u64>) {
     let available: &[Needs] = if frame.pooled { &[Needs::Pool] } else { &[] };
     let is_other = |kind: &&Kind| {
-        !kind.is_generated_separately()
+        kind.drawn_by == DrawnBy::Schedule
             && kind.needs.are_met(available)
             && FAVORED.iter().all(|(favored, _)| favored.key != kind.key)
     };
-    let others = KINDS.into_iter().filter(is_other).map(|kind| (kind, 1));
+    let others = kinds().filter(is_other).map(|kind| (kind, 1));
     let mut kinds: Vec<_> = FAVORED.into_iter().chain(others).filter(|_| !rng.one_in(3)).collect();
     kinds.push((&FailedSync::KIND, 1));
     kinds.into_iter().unzip()

@@ -29,7 +29,7 @@ fault! {
     /// have left. In addition, a real member sends that host three kinds of invalid messages: a request that the host
     /// leave the cluster (an agent accepts this request only through its own API, never from another agent), raft
     /// messages with terms close to `u64::MAX`, and a log entry that is not a valid command.
-    Stranger("stranger", "stranger", Encryption) {
+    Stranger("stranger", "stranger", Encryption, Supplement) {
         /// Affected host.
         target: Target = Target::Leader,
     }

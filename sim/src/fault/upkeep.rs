@@ -5,7 +5,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
 use super::machines::ClockJump;
-use super::{Common, Fault, Frame, KINDS, ScheduledFault, Severity, Target, fault, mistakes, of_kind};
+use super::{Common, DrawnBy, Fault, Frame, ScheduledFault, Severity, Target, fault, kinds, mistakes, of_kind};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::targets::Reach;
 use crate::kernel::{CheckOutcome, World, log_fault};
@@ -13,7 +13,7 @@ use crate::plan::Plan;
 
 fault! {
     /// An agent restarts gracefully. It answers its blocking queries, hands over its leadership and stops.
-    GracefulRestart("graceful_restart", "graceful restart", Nothing) {
+    GracefulRestart("graceful_restart", "graceful restart", Nothing, Scenario) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time for the requests in progress.
@@ -61,7 +61,7 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
 
     // The end of a schedule may be a long fault that needs an otherwise quiet cluster.
     let is_ordinary =
-        |it: &&ScheduledFault| KINDS.iter().any(|kind| kind.name == it.fault.name() && !kind.is_generated_separately());
+        |it: &&ScheduledFault| kinds().any(|kind| kind.name == it.fault.name() && kind.drawn_by == DrawnBy::Schedule);
     let times: Vec<u64> = faults[..faults.len() * 2 / 3].iter().filter(is_ordinary).map(|it| it.at_ms).collect();
     let (Some(&first), Some(&last)) = (times.first(), times.last()) else { return };
 

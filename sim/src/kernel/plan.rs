@@ -60,7 +60,7 @@ pub struct Plan {
     /// The other datacenters. Only the plan of the first datacenter sets this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wan: Option<Box<WanPlan>>,
-    /// The settings of all other workloads, indexed by their keys in [`workload::KINDS`](crate::workload::KINDS).
+    /// The settings of all other workloads, indexed by their keys in [`workload::kinds`](crate::workload::kinds).
     /// The key `max_outage` holds the longest allowed time without a successful write, such as `"5s"`. The key
     /// `exact_faults` is `true` if the faults follow the rules of hand-written plans.
     #[serde(flatten)]

@@ -27,7 +27,7 @@ pub(super) struct Preset<'a> {
     /// Minimum size of a snapshot chunk. Scenarios with a larger store need larger chunks, or transfers would take too
     /// long.
     pub(super) piece_bytes: usize,
-    /// Keys of the scenario's workloads in [`KINDS`](crate::workload::KINDS).
+    /// Keys of the scenario's workloads in [`kinds`](crate::workload::kinds).
     pub(super) workloads: &'a [&'static str],
     /// Whether the agents form the cluster themselves, leave and return, and synchronize their services with the catalog.
     pub(super) is_pooled: bool,

@@ -5,11 +5,10 @@ use super::{Scenario, mixed};
 
 /// Returns all scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    ADDED.iter().chain(&SCENARIOS)
+    SCENARIOS.iter()
 }
 
-/// The scenarios that are not in [`SCENARIOS`].
-const ADDED: &[Scenario] = &[
+const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: mixed::NAME,
         about: "a random combination of workloads, client agents, datacenters, ACLs, restores, upgrades and mistakes",
@@ -45,10 +44,6 @@ const ADDED: &[Scenario] = &[
             ..BASE
         },
     },
-];
-
-/// The scenarios of version 0.3.0. The length is part of the type, so only [`all`] includes later ones.
-pub const SCENARIOS: [Scenario; 33] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",

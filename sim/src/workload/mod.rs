@@ -1,7 +1,7 @@
 //! Workloads simulate the clients, users and operators of a cluster while faults are injected. A workload sends calls,
 //! sets timers and checks the responses.
 //!
-//! The workloads in [`KINDS`] can be generated from a seed, and a plan stores their settings under their keys. A
+//! The workloads in [`kinds`] can be generated from a seed, and a plan stores their settings under their keys. A
 //! program can add other workloads with [`Simulation::workload`](crate::run::Simulation::workload).
 
 pub mod access;
@@ -87,8 +87,13 @@ pub struct Kind {
     build: fn(&Plan, Value) -> Built,
 }
 
-/// All kinds of workload that a plan can name. The key-value clients are not listed, because every plan includes them.
-pub const KINDS: [&Kind; 40] = [
+/// Returns all kinds of workload that a plan can name. The key-value clients are omitted, because every plan has them.
+pub fn kinds() -> impl Iterator<Item = &'static Kind> {
+    KINDS.iter().copied()
+}
+
+/// All kinds of workload. Their order determines which settings a seed draws.
+const KINDS: &[&Kind] = &[
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -129,20 +134,14 @@ pub const KINDS: [&Kind; 40] = [
     &certificates::KIND,
     &components::CAUSES,
     &components::KIND,
+    &bootstrap::KIND,
+    &bystanders::KIND,
+    &sessions::KIND,
+    &machines::KIND,
+    &cleanup::KIND,
+    &crowd::KIND,
+    &scaling::KIND,
 ];
-
-/// Returns all kinds of workload: [`KINDS`], whose length is part of its type, and those added since.
-pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.into_iter().chain([
-        &bootstrap::KIND,
-        &bystanders::KIND,
-        &sessions::KIND,
-        &machines::KIND,
-        &cleanup::KIND,
-        &crowd::KIND,
-        &scaling::KIND,
-    ])
-}
 
 /// Builds the workloads of a plan.
 pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {

@@ -20,7 +20,7 @@ const FORMS_WITHIN_S: usize = 120;
 fault! {
     /// A second cluster with the same name and gossip key appears on the network, and an agent of one cluster is told to
     /// join the other. Waits for a healthy cluster of at least three servers.
-    SecondCluster("second_cluster", "second cluster", Pool) {
+    SecondCluster("second_cluster", "second cluster", Pool, Scenario) {
         /// The host that comes into contact with the second cluster.
         target: Target = Target::Follower,
         /// Time until the operator shuts down the second cluster.
@@ -93,7 +93,7 @@ impl Fault for SecondCluster {
 fault! {
     /// The first server restarts with an empty disk and with `-bootstrap`, so it founds a second cluster under its old
     /// name and address. Waits for a healthy cluster of at least three servers.
-    SecondFounding("second_founding", "second founding", Pool) {
+    SecondFounding("second_founding", "second founding", Pool, Scenario) {
         /// Time until the operator empties the server again, and restarts it without `-bootstrap`.
         ms: u64 = 10_000,
         /// Whether the server keeps its node ID.

@@ -20,7 +20,7 @@ use crate::require;
 fault! {
     /// A server restarts with an empty disk, and with the same name and `bootstrap_expect` as before. Waits for a
     /// healthy cluster of at least three servers.
-    Emptied("emptied", "emptied server", Pool) {
+    Emptied("emptied", "emptied server", Pool, Scenario) {
         /// Affected server.
         target: Target = Target::Follower,
         /// Time until the agent restarts.
@@ -72,7 +72,7 @@ impl Fault for Emptied {
 
 fault! {
     /// Several hosts restart, each at the address of the next one. Waits for a healthy cluster of at least three servers.
-    Exchange("exchange", "exchange of addresses", Pool) {
+    Exchange("exchange", "exchange of addresses", Pool, Scenario) {
         /// The first of the hosts, which is a server.
         target: Target = Target::Leader,
         /// Number of consecutive hosts.
@@ -120,7 +120,7 @@ impl Fault for Exchange {
 fault! {
     /// Each server in turn is replaced by an empty server of the same name, as soon as all servers pass their readiness
     /// probes. Waits for a healthy cluster of at least three servers.
-    RollingReplacement("rolling_replacement", "rolling replacement", Pool) {
+    RollingReplacement("rolling_replacement", "rolling replacement", Pool, Scenario) {
         /// Time until a replacement starts.
         down_ms: u64 = 1_000,
         /// Whether the replacements keep the node IDs.
