@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use lictor_sim::experiment::{Experiment, large_cluster};
+use lictor_sim::experiment::Experiment;
 use lictor_sim::explain::Explanation;
 use lictor_sim::fault::catalog;
 use lictor_sim::run::{Kernel, run};
@@ -106,16 +106,7 @@ enum Command {
     Probe(mutants::probe::Args),
     /// Measure elections, gossip or a large cluster in virtual time
     #[command(subcommand, hide = true)]
-    Experiment(ExperimentCommand),
-}
-
-// `Experiment` is public and exhaustive, so a new variant there would break programs that match on it.
-#[derive(Debug, Subcommand)]
-enum ExperimentCommand {
-    #[command(flatten)]
-    FromPaper(Experiment),
-    /// Measure convergence times and server load while 1,000 agents join, restart and recover from a partition
-    LargeCluster(large_cluster::Args),
+    Experiment(Experiment),
 }
 
 fn main() -> ExitCode {
@@ -154,8 +145,7 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Coverage(args) => line_coverage::run(&args)?,
         Command::Sample(args) => mutants::sample::run(&args)?,
         Command::Probe(args) => mutants::probe::run(args),
-        Command::Experiment(ExperimentCommand::FromPaper(experiment)) => show!("{}", experiment.conduct()?),
-        Command::Experiment(ExperimentCommand::LargeCluster(args)) => show!("{}", large_cluster::conduct(&args)?),
+        Command::Experiment(experiment) => show!("{}", experiment.conduct()?),
     }
     Ok(ExitCode::SUCCESS)
 }

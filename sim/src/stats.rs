@@ -7,8 +7,6 @@ use std::ops::AddAssign;
 use lictor_core::raft::MessageKind;
 use lictor_core::time::{Duration, Instant};
 
-// The `lictor-sim` binary needs this function, which is not part of the library's API.
-#[doc(hidden)]
 pub use crate::event_log::text::span;
 pub use crate::tally::RuleCount;
 
@@ -313,17 +311,14 @@ impl Stats {
         self.workloads.get(title).cloned().unwrap_or_default()
     }
 
-    /// Returns the number of skipped faults, by their names in plan files. This is for the `lictor-sim` binary only.
-    #[doc(hidden)]
+    /// Returns the number of skipped faults, by their names in plan files.
     #[must_use]
     pub fn skipped_faults(&self) -> Counts {
         let skipped = self.faults_by_key.iter().filter(|(_, count)| count.skipped > 0);
         skipped.map(|(key, count)| (*key, count.skipped)).collect()
     }
 
-    /// Returns the names of the faults that were skipped whenever they became due. This is for the `lictor-sim` binary
-    /// only.
-    #[doc(hidden)]
+    /// Returns the names of the faults that were skipped whenever they became due.
     #[must_use]
     pub fn unfired_faults(&self) -> Vec<&'static str> {
         let unfired = self.faults_by_key.iter().filter(|(_, count)| count.due > 0 && count.skipped >= count.due);

@@ -7,11 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use crate::plan::Plan;
-// The `lictor-sim` binary needs this type, which is not part of the library's API.
-#[doc(hidden)]
 pub use crate::plan_file::template::Template;
 use crate::run::{Failure, Kernel, Report, failed, run};
-use crate::scenario::{ScenarioName, Size};
 use crate::stats::Stats;
 use crate::violation::Violation;
 
@@ -32,12 +29,10 @@ pub struct Summary {
 pub struct Options {
     /// Seeds to run.
     pub seeds: Range<u64>,
+    /// The distance between two seeds that run, starting with the first of the range.
+    pub step: NonZeroU64,
     /// Number of parallel runs.
     pub jobs: usize,
-    /// The scenario to run.
-    pub scenario: ScenarioName,
-    /// Overrides for the cluster size. By default, the size is generated from the seed.
-    pub size: Size,
     /// Whether to run each seed three times and compare the traces. In a madsim build, one of the runs does not use
     /// madsim.
     pub check_determinism: bool,
@@ -45,50 +40,20 @@ pub struct Options {
     pub most_failures: usize,
 }
 
-/// Runs all seeds, and calls `on_done` as each run finishes.
+/// Runs the plan that `plan` returns for each seed, and calls `on_done` as each run finishes. A seed without a valid
+/// plan fails. Starts no new run once `is_done` accepts the combined counters of the finished runs.
 #[must_use]
-pub fn swarm(options: &Options, on_done: impl Fn(&Report) + Sync) -> Summary {
-    swarm_until(options, |_| false, on_done)
-}
-
-/// Like [`swarm`], but starts no new run once `is_done` accepts the combined counters of the finished runs.
-#[must_use]
-pub fn swarm_until(
+pub fn swarm(
     options: &Options,
-    is_done: impl Fn(&Stats) -> bool + Sync,
-    on_done: impl Fn(&Report) + Sync,
-) -> Summary {
-    swarm_step_by(options, NonZeroU64::MIN, is_done, on_done)
-}
-
-/// Like [`swarm_until`], but runs only the first seed of the range and every `step`th seed after it.
-#[must_use]
-pub fn swarm_step_by(
-    options: &Options,
-    step: NonZeroU64,
-    is_done: impl Fn(&Stats) -> bool + Sync,
-    on_done: impl Fn(&Report) + Sync,
-) -> Summary {
-    let draw = |seed| Ok(Plan::draw_sized(seed, options.scenario.for_seed(seed), options.size));
-    swarm_plans(options, step, draw, is_done, on_done)
-}
-
-/// Like [`swarm_step_by`], but gets each seed's plan from `plan`, and ignores the scenario and the size in `options`.
-/// A seed without a valid plan fails. This function is for the `lictor-sim` binary only.
-#[doc(hidden)]
-#[must_use]
-pub fn swarm_plans(
-    options: &Options,
-    step: NonZeroU64,
     plan: impl Fn(u64) -> Result<Plan, String> + Sync,
     is_done: impl Fn(&Stats) -> bool + Sync,
     on_done: impl Fn(&Report) + Sync,
 ) -> Summary {
     let Range { start, end } = options.seeds;
-    let count = end.saturating_sub(start).div_ceil(step.get());
+    let count = end.saturating_sub(start).div_ceil(options.step.get());
     let stop = |summary: &Summary| summary.failures.len() >= options.most_failures.max(1) || is_done(&summary.stats);
     let run_nth = |number: u64| {
-        let seed = start + number * step.get();
+        let seed = start + number * options.step.get();
         match plan(seed) {
             Ok(plan) => one(&plan, options),
             Err(why) => failed(seed, "run/valid-plan", &why),

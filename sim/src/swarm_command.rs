@@ -14,7 +14,7 @@ use lictor_sim::coverage::{missing, unreached};
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::stats::Stats;
-use lictor_sim::swarm::{Options, Summary, Template, swarm_plans};
+use lictor_sim::swarm::{Options, Summary, Template, swarm};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
 use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
@@ -308,9 +308,8 @@ fn run_seeds(
     let scenario = source.scenario();
     let options = Options {
         seeds: seeds.clone(),
+        step: args.shard.count,
         jobs: args.jobs.unwrap_or_else(processors),
-        scenario,
-        size: args.size.get(),
         check_determinism: args.check_determinism,
         most_failures: args.most_failures.max(1),
     };
@@ -329,7 +328,7 @@ fn run_seeds(
             || args.until_exercised && missing(scenario, stats).is_empty()
     };
     let plan = |seed| source.case(seed).map(Case::into_plan);
-    let summary = swarm_plans(&options, args.shard.count, plan, is_done, |report| {
+    let summary = swarm(&options, plan, is_done, |report| {
         let describe = |failure| Some(source.case(report.seed).ok()?.failure_json(failure));
         let failure = report.failure.as_ref().and_then(describe);
         results.lock().current().add(report, failure);

@@ -32,8 +32,7 @@ use crate::kernel::remote::{
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::kernel::{World, held_queries};
 use crate::newcomer::Newcomer;
-use crate::plan::Plan;
-pub use crate::plan::{Cut, WanPlan};
+use crate::plan::{Cut, Plan, WanPlan};
 use crate::stats::Stats;
 use crate::workload::access::Board;
 use crate::{require, tally, violation};

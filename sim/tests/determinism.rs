@@ -1,10 +1,11 @@
 //! Tests that a simulation run depends only on its plan and the code. `.ci/full` checks this for every scenario.
 
+use std::num::NonZeroU64;
+
 use lictor_sim::coverage::missing;
 use lictor_sim::run::{Kernel, run};
-use lictor_sim::scenario::Size;
 use lictor_sim::stats::Stats;
-use lictor_sim::swarm::{Options, swarm, swarm_until};
+use lictor_sim::swarm::{Options, swarm};
 use lictor_sim::{Plan, Simulation};
 use lictor_tests::sweep;
 
@@ -86,16 +87,20 @@ fn plan_survives_a_json_round_trip() {
 
 #[test]
 fn swarm_ends_at_the_last_seed_or_when_its_condition_holds() {
-    let scenario = "kv".parse().expect("there is such a scenario");
-    let (size, check_determinism) = (Size::default(), false);
+    let plan = |seed| Ok(Plan::draw(seed, "kv"));
     let first = sweep(86, 7);
     let count = sweep(1, 2);
-    let mut options =
-        Options { seeds: first..first + count, jobs: 1, scenario, size, check_determinism, most_failures: 1 };
-    assert_eq!(swarm(&options, |_| {}).stats.runs, count);
+    let mut options = Options {
+        seeds: first..first + count,
+        step: NonZeroU64::MIN,
+        jobs: 1,
+        check_determinism: false,
+        most_failures: 1,
+    };
+    assert_eq!(swarm(&options, plan, |_| false, |_| {}).stats.runs, count);
 
     options.seeds.end = first + 2;
-    assert_eq!(swarm_until(&options, |stats| stats.operations() > 0, |_| {}).stats.runs, 1);
+    assert_eq!(swarm(&options, plan, |stats| stats.operations() > 0, |_| {}).stats.runs, 1);
 }
 
 #[test]

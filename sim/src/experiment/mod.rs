@@ -22,6 +22,8 @@ pub enum Experiment {
     Elections(elections::Args),
     /// Measure how fast gossip spreads events and detects failures, and how often slow members cause false positives
     Gossip(gossip::Args),
+    /// Measure convergence times and server load while 1,000 agents join, restart and recover from a partition
+    LargeCluster(large_cluster::Args),
 }
 
 impl Experiment {
@@ -33,6 +35,7 @@ impl Experiment {
         match self {
             Self::Elections(args) => elections::conduct(args),
             Self::Gossip(args) => gossip::conduct(args),
+            Self::LargeCluster(args) => large_cluster::conduct(args),
         }
     }
 }

@@ -23,7 +23,6 @@ pub trait Fault: fmt::Debug + Send + Sync {
     fn name(&self) -> &'static str;
 
     /// Returns the name that a plan file uses for the fault.
-    #[doc(hidden)]
     fn plan_key(&self) -> &'static str {
         self.name()
     }
@@ -41,7 +40,6 @@ pub trait Fault: fmt::Debug + Send + Sync {
 
     /// Returns whether [`begin`](Self::begin) describes the fault in the event log. Otherwise the kernel logs the fault's
     /// `Debug` text.
-    #[doc(hidden)]
     fn logs_itself(&self) -> bool {
         false
     }

@@ -160,15 +160,6 @@ pub struct PoolPlan {
     pub encrypted: bool,
 }
 
-/// A cluster size that overrides the size generated from the seed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
-    /// The number of client agents.
-    pub agents: Option<usize>,
-    /// The number of services that each agent defines in its configuration files.
-    pub services: usize,
-}
-
 /// The limits that apply to all agents. Values can be as low as the smallest valid setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LimitsPlan {
