@@ -294,7 +294,6 @@ fn build_world(
     more_workloads: Vec<Box<dyn Workload>>,
     more_checkers: Vec<Box<dyn Checker>>,
 ) -> Result<World, String> {
-    plan.max_outage()?;
     let mut workloads = workload::of(plan)?;
     workloads.extend(more_workloads);
     let mut checkers = check::standard(plan);

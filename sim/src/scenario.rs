@@ -247,6 +247,8 @@ impl Plan {
             workloads: kinds.map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster))).collect(),
             rare_choices: false,
             faults: if preset.is_storm { fault::storm::draw(rng, frame, None) } else { fault::draw(rng, frame) },
+            exact_faults: false,
+            max_outage: None,
             datacenter: None,
             wan: None,
         };

@@ -55,7 +55,6 @@ impl Plan {
         if !self.has("operator") && self.hosts.iter().any(|host| host.joins && !adds_servers || host.retires) {
             return Err("a host has `joins` or `retires` set, which requires the `operator` workload".to_owned());
         }
-        self.max_outage()?;
         workload::of(self)?;
         let access = workload::access::AccessPlan::of(self)?;
         if access.is_some() && (self.has("tokens") || self.has("operator")) {

@@ -272,7 +272,7 @@ impl World {
             net: Net::new(&plan.network, hosts, stream(seed, Stream::Network)),
             outgoing_frame: Bytes::new(),
             fault_rng: stream(seed, Stream::Faults),
-            has_exact_faults: plan.has_exact_faults(),
+            has_exact_faults: plan.exact_faults,
             selections: Vec::new(),
             overlaps: overlaps::Overlaps::default(),
             phase: Phase::Faults,

@@ -54,6 +54,13 @@ pub struct Plan {
     /// The faults, sorted by start time.
     #[serde(rename = "troubles")]
     pub faults: Vec<ScheduledFault>,
+    /// Whether each fault does what the plan says, or is reported as skipped. Hand-written plans set this field. Drawn
+    /// plans and older complete plans do not, and keep their traces.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub exact_faults: bool,
+    /// The longest allowed time without a successful write.
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_duration")]
+    pub max_outage: Option<Duration>,
     /// This datacenter's settings in a run with several datacenters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub datacenter: Option<DatacenterPlan>,
@@ -61,10 +68,13 @@ pub struct Plan {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wan: Option<Box<WanPlan>>,
     /// The settings of all other workloads, indexed by their keys in [`workload::kinds`](crate::workload::kinds).
-    /// The key `max_outage` holds the longest allowed time without a successful write, such as `"5s"`. The key
-    /// `exact_faults` is `true` if the faults follow the rules of hand-written plans.
     #[serde(flatten)]
     pub workloads: BTreeMap<String, Value>,
+}
+
+#[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
+fn serialize_duration<S: Serializer>(value: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+    value.map(duration::format).serialize(serializer)
 }
 
 /// The suffix of a scenario name that enables access control in all of the scenario's plans.
@@ -308,14 +318,13 @@ pub const PREFIXES: [&str; 5] = ["", "a", "a/", "c/", "b"];
 /// The key under which a plan's `workloads` map stores the settings of the guest programs.
 pub(crate) const GUESTS: &str = "guests";
 
-/// The key under which a plan's `workloads` map stores the bound on outages.
+/// The key of [`Plan::max_outage`] in a plan file.
 pub(crate) const MAX_OUTAGE: &str = "max_outage";
 
-/// The key under which a plan's `workloads` map records that its faults are *exact*: each does what the plan says, or is
-/// reported as skipped. Hand-written plans set the key. Drawn plans and older complete plans lack it, and keep their traces.
+/// The key of [`Plan::exact_faults`] in a plan file.
 pub(crate) const EXACT_FAULTS: &str = "exact_faults";
 
-/// The rule that an outage beyond this bound breaks.
+/// The rule that an outage beyond [`Plan::max_outage`] breaks.
 pub(crate) const OUTAGE_RULE: &str = "plan/max-outage";
 
 /// The maximum number of hosts in a plan.
@@ -395,26 +404,9 @@ impl Plan {
         self.has_access_control() && self.datacenter.as_ref().is_some_and(|place| place.number > 0)
     }
 
-    /// Returns the longest outage that the plan allows, if it has a bound. Fails if the bound is invalid.
-    pub(crate) fn max_outage(&self) -> Result<Option<Duration>, String> {
-        const DAY_NANOS: i64 = 86_400_000_000_000;
-
-        let Some(value) = self.workloads.get(MAX_OUTAGE).filter(|value| !value.is_null()) else { return Ok(None) };
-        match value.as_str().and_then(duration::parse_nanos) {
-            Some(nanos @ 1..=DAY_NANOS) => Ok(Some(Duration::from_nanos(nanos.unsigned_abs()))),
-            _ => Err(format!(
-                "{MAX_OUTAGE}: expected a duration above zero and up to 24h, such as \"5s\", but found {value}"
-            )),
-        }
-    }
-
     /// Returns the keys of the plan's workloads.
     pub(crate) fn workload_keys(&self) -> impl Iterator<Item = &String> {
-        self.workloads.keys().filter(|key| self.has(key) && ![MAX_OUTAGE, EXACT_FAULTS].contains(&key.as_str()))
-    }
-
-    pub(crate) fn has_exact_faults(&self) -> bool {
-        self.workloads.get(EXACT_FAULTS).is_some_and(|value| *value == true)
+        self.workloads.keys().filter(|key| self.has(key))
     }
 
     /// Returns whether the plan has a workload with the given key.

@@ -27,6 +27,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 use std::str::FromStr;
+use std::time::Duration;
 
 use lictor_core::text_file;
 use serde::de::Error as _;
@@ -91,11 +92,27 @@ struct Complete {
     #[serde(rename = "troubles")]
     faults: Vec<ScheduledFault>,
     #[serde(default)]
+    exact_faults: bool,
+    #[serde(default, deserialize_with = "deserialize_max_outage")]
+    max_outage: Option<Duration>,
+    #[serde(default)]
     datacenter: Option<DatacenterPlan>,
     #[serde(default)]
     wan: Option<Box<WanPlan>>,
     #[serde(flatten)]
     workloads: BTreeMap<String, Value>,
+}
+
+fn deserialize_max_outage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    const DAY_NANOS: i64 = 86_400_000_000_000;
+
+    let Some(value) = Option::<Value>::deserialize(deserializer)? else { return Ok(None) };
+    match value.as_str().and_then(lictor_core::duration::parse_nanos) {
+        Some(nanos @ 1..=DAY_NANOS) => Ok(Some(Duration::from_nanos(nanos.unsigned_abs()))),
+        _ => Err(D::Error::custom(format!(
+            "{MAX_OUTAGE}: expected a duration above zero and up to 24h, such as \"5s\", but found {value}"
+        ))),
+    }
 }
 
 /// Reads a complete or a hand-written plan.
@@ -395,8 +412,8 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
         let plan = datacenter_mut(plan, number);
         plan.faults.sort_by_key(|fault| fault.at_ms);
         plan.fault_ms = plan.fault_ms.max(needed);
-        if !is_complete && !times.is_empty() {
-            plan.workloads.entry(EXACT_FAULTS.to_owned()).or_insert(Value::Bool(true));
+        if !is_complete && !times.is_empty() && root.get(EXACT_FAULTS).is_none() {
+            plan.exact_faults = true;
         }
     }
     let plans = datacenters(plan);

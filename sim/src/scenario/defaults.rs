@@ -130,6 +130,8 @@ impl Outline {
             limits: None,
             rare_choices: false,
             faults: Vec::new(),
+            exact_faults: false,
+            max_outage: None,
             datacenter: (self.datacenters > 1).then_some(DatacenterPlan {
                 number,
                 datacenters: self.datacenters,

@@ -56,6 +56,8 @@ impl Shape {
             // Every election extends all sessions, so bugs in the handling of lost locks may show only in a fault-free
             // cluster.
             faults: if rng.one_in(4) { Vec::new() } else { fault::draw(rng, frame) },
+            exact_faults: false,
+            max_outage: None,
             datacenter: None,
             wan: None,
             workloads: BTreeMap::new(),

@@ -78,7 +78,7 @@ impl Meter {
     pub(super) fn new(plan: &Plan) -> Self {
         // The key clients are the first workload in every plan.
         let clients = plan.clients.iter().enumerate().map(|(number, client)| ((0, number), client.mix.writes()));
-        Self { bound: plan.max_outage().unwrap_or_default(), clients: clients.collect(), ..Self::default() }
+        Self { bound: plan.max_outage, clients: clients.collect(), ..Self::default() }
     }
 }
 
