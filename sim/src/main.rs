@@ -125,7 +125,7 @@ fn main() -> ExitCode {
 fn execute(command: Command) -> Result<ExitCode, String> {
     check_output_format()?;
     match command {
-        Command::Test(args) => return programs::test(*args),
+        Command::Test(args) => return programs::test(&args),
         Command::Serve(args) => programs::serve(&args)?,
         Command::Run(args) => return plan_commands::run(&args),
         Command::Swarm(args) => return swarm_command::run(&args),

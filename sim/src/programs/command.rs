@@ -89,7 +89,7 @@ impl Results {
 }
 
 /// Runs the `test` command and returns its exit code.
-pub(crate) fn test(args: TestArgs) -> Result<ExitCode, String> {
+pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     let given = args.plan.as_deref().map(|path| Plan::load(path, args.size())).transpose()?;
     let program = args.program()?;
     for folder in
@@ -107,9 +107,9 @@ pub(crate) fn test(args: TestArgs) -> Result<ExitCode, String> {
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     let began = Instant::now();
-    let mut results = run_seeds(&args, &program, given.as_deref());
+    let mut results = run_seeds(args, &program, given.as_deref());
     let is_interrupted = is_interrupted();
-    let failures = explain_all(&args, &program, std::mem::take(&mut results.failures))?;
+    let failures = explain_all(args, &program, std::mem::take(&mut results.failures))?;
     if failures.is_empty() {
         results.add_notes(&program);
     } else {
@@ -121,7 +121,7 @@ pub(crate) fn test(args: TestArgs) -> Result<ExitCode, String> {
     let summary = Summary {
         program: args.command_line(),
         inconclusive_reason: results
-            .inconclusive_reason(&args, &program)
+            .inconclusive_reason(args, &program)
             .filter(|_| failures.is_empty() && !is_interrupted),
         is_interrupted,
         planned: given.map_or(args.seeds().end - args.seeds().start, |plans| plans.len() as u64),
