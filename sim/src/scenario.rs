@@ -25,7 +25,7 @@ use crate::workload::{Cluster, access, bootstrap, cleanup, kinds, login, pools, 
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 use preset::{ClientAgents, Preset, Scale};
-pub use table::{SCENARIOS, all};
+pub use table::all;
 
 /// A template from which plans are generated.
 #[derive(Debug)]
@@ -245,6 +245,8 @@ impl Plan {
             workloads: kinds.map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster))).collect(),
             rare_choices: false,
             faults: if preset.is_storm { fault::storm::draw(rng, frame, None) } else { fault::draw(rng, frame) },
+            exact_faults: false,
+            max_outage: None,
             datacenter: None,
             wan: None,
         };

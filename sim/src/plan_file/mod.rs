@@ -10,9 +10,11 @@
 //! | `overlay.rs` | merging fields with their defaults |
 //! | `faults.rs` | the short form of faults |
 //! | `saved.rs` | complete plans in the spelling of hand-written ones |
+//! | `legacy.rs` | the names of releases before 0.5.0 |
 //! | `template.rs` | one file with different seeds |
 
 pub(crate) mod faults;
+mod legacy;
 pub(crate) mod node;
 mod overlay;
 mod saved;
@@ -25,6 +27,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 use std::str::FromStr;
+use std::time::Duration;
 
 use lictor_core::text_file;
 use serde::de::Error as _;
@@ -63,9 +66,6 @@ const COMPLETE: &str = "complete";
 const SHORT: [&str; 8] =
     ["servers", "client_agents", "datacenters", "duration", "recovery", "faults", "comment", COMPLETE];
 
-/// The serde names of `duration`, `recovery` and `faults`. They are accepted, but never suggested.
-const SERDE_ONLY: [&str; 3] = ["trouble_ms", "calm_ms", "troubles"];
-
 /// The JSON form of a complete [`Plan`].
 #[derive(Deserialize)]
 #[serde(remote = "Plan")]
@@ -92,6 +92,10 @@ struct Complete {
     #[serde(rename = "troubles")]
     faults: Vec<ScheduledFault>,
     #[serde(default)]
+    exact_faults: bool,
+    #[serde(default, deserialize_with = "deserialize_max_outage")]
+    max_outage: Option<Duration>,
+    #[serde(default)]
     datacenter: Option<DatacenterPlan>,
     #[serde(default)]
     wan: Option<Box<WanPlan>>,
@@ -99,10 +103,23 @@ struct Complete {
     workloads: BTreeMap<String, Value>,
 }
 
+fn deserialize_max_outage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    const DAY_NANOS: i64 = 86_400_000_000_000;
+
+    let Some(value) = Option::<Value>::deserialize(deserializer)? else { return Ok(None) };
+    match value.as_str().and_then(lictor_core::duration::parse_nanos) {
+        Some(nanos @ 1..=DAY_NANOS) => Ok(Some(Duration::from_nanos(nanos.unsigned_abs()))),
+        _ => Err(D::Error::custom(format!(
+            "{MAX_OUTAGE}: expected a duration above zero and up to 24h, such as \"5s\", but found {value}"
+        ))),
+    }
+}
+
 /// Reads a complete or a hand-written plan.
 impl<'de> Deserialize<'de> for Plan {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Document(value) = Document::deserialize(deserializer)?;
+        let Document(mut value) = Document::deserialize(deserializer)?;
+        legacy::normalize(&mut value);
         read(&Node::root(&value)).map_err(D::Error::custom)
     }
 }
@@ -120,7 +137,8 @@ impl FromStr for Plan {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let value = parse_document(text)?;
+        let mut value = parse_document(text)?;
+        legacy::normalize(&mut value);
         let root = Node::root(&value);
         let plan = read(&root)?;
         check_keys(&root, true)?;
@@ -142,8 +160,8 @@ impl Plan {
 
     /// Returns a warning for each fault that will be skipped because it starts after the fault phase.
     ///
-    /// In a hand-written plan, such a fault is an error. In a complete plan, it is only a warning, for compatibility
-    /// with earlier releases.
+    /// In a hand-written plan, such a fault is an error. In a complete plan, it is only a warning, so that saved
+    /// plans keep running.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -246,9 +264,9 @@ fn read_fields(root: &Node<'_>) -> Result<Plan, String> {
 /// Rejects unknown top-level keys. In a complete plan, an unknown key is tolerated if its value is `null`. This keeps
 /// plans from earlier releases valid.
 fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
-    let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL).filter(|key| !SERDE_ONLY.contains(key));
+    let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL).filter(|key| !legacy::KEYS.contains(key));
     let known: Vec<&str> = fields().chain(workload_keys()).collect();
-    let is_known = |key: &str| known.contains(&key) || SERDE_ONLY.contains(&key);
+    let is_known = |key: &str| known.contains(&key) || legacy::KEYS.contains(&key);
     match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || is_known(key))) {
         Some((key, _)) if matches!(key.as_str(), "acl" | "acls") => Err(format!(
             "unknown key `{key}`: to enable ACLs, add `+acl` to the scenario, as in \"scenario\": \"kv+acl\""
@@ -394,8 +412,8 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
         let plan = datacenter_mut(plan, number);
         plan.faults.sort_by_key(|fault| fault.at_ms);
         plan.fault_ms = plan.fault_ms.max(needed);
-        if !is_complete && !times.is_empty() {
-            plan.workloads.entry(EXACT_FAULTS.to_owned()).or_insert(Value::Bool(true));
+        if !is_complete && !times.is_empty() && root.get(EXACT_FAULTS).is_none() {
+            plan.exact_faults = true;
         }
     }
     let plans = datacenters(plan);
