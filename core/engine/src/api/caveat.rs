@@ -12,7 +12,7 @@ use super::{Completion, Error, Reply, Response};
 /// A reason why an answer may differ from what its request asked for.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Caveat {
-    /// The list of services comes from a server that ignores its filter.
+    /// The list of services comes from a server that ignores its filter. Only a relaying server of 0.7.0 reports this.
     Unfiltered,
     /// The prepared query found nothing, but a failover datacenter failed with this error, and may have instances.
     FailoverFailed(Error),
@@ -43,7 +43,10 @@ impl Caveat {
             Some(Self::FailoverFailed(error)) => {
                 Completion { uncertain_result: reply.ok().map(Box::new), ..Err(error).into() }
             }
-            Some(Self::Unfiltered) | None => reply.into(),
+            Some(Self::Unfiltered) => {
+                Err(Error::NotYet { behind: vec!["a server is too old to filter the list of services".to_owned()] }).into()
+            }
+            None => reply.into(),
         }
     }
 }

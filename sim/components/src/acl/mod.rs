@@ -5,15 +5,13 @@ mod lookups;
 mod secondary;
 mod token_replication;
 mod token_routes;
-mod token_sizes;
 mod tokens;
 
 tests! {
     authorization: run;
     lookups: lagging_servers, failures, deletions, local_indexes, replica;
     secondary: changes, outage, local_tokens;
-    token_replication: pages, lists;
+    token_replication: pages;
     token_routes: routes, fallback, invalidation;
-    token_sizes: boundaries;
     tokens: ttl, outage, unknown, revocation, cached_reads;
 }

@@ -30,7 +30,7 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 const STILL_DIFFERS: &str = "still differ";
 
 fn is_replication(forward: &Forward) -> bool {
-    matches!(forward.call.request, Request::Acl(acl::Request::Changes { .. } | acl::Request::List { .. }))
+    matches!(forward.call.request, Request::Acl(acl::Request::Changes { .. }))
 }
 
 /// The secondary datacenter's leader, and the state that it should report.
@@ -50,10 +50,10 @@ struct Replica {
 }
 
 impl Replica {
-    fn start(rng: &mut Rng, protocol: Protocol) -> Result<Self, String> {
+    fn start(rng: &mut Rng) -> Result<Self, String> {
         let mut cluster = Cluster::start(rng, Shape::LONE.with_remote(), |config| {
             (config.acl.datacenter, config.acl.master_token) = (Some("dc2".to_owned()), Some("root".to_owned()));
-            (config.acl.enforced.version_8, config.protocol) = (true, protocol);
+            config.acl.enforced.version_8 = true;
         })?;
         cluster.drops = Some(|body| matches!(body, Body::Forward(forward) if is_replication(forward)));
         cluster
@@ -83,20 +83,16 @@ impl Replica {
     }
 
     /// Checks that the leader sends one request, after exactly `delay`. The request must block at `index`.
-    fn expect_request(&mut self, delay: Duration, is_list: bool, index: Index) -> CheckOutcome {
+    fn expect_request(&mut self, delay: Duration, index: Index) -> CheckOutcome {
         self.cluster.run(delay);
         let mut requests = Vec::new();
         for (sent, forward) in self.cluster.forwards() {
-            let (cursor, read) = match &forward.call.request {
-                Request::Acl(acl::Request::Changes { cursor, read }) => (Some(Cursor::clone(cursor)), read),
-                Request::Acl(acl::Request::List { read }) => (None, read),
-                _ => continue,
-            };
+            let Request::Acl(acl::Request::Changes { cursor, read }) = &forward.call.request else { continue };
             // Forwarding adds up to two seconds of jitter to the wait time.
             let waits = read.wait.is_some_and(|wait| (30..32).contains(&wait.as_secs()));
-            requests.push((sent.at, cursor, read.index, waits || read.index == Index(0)));
+            requests.push((sent.at, Cursor::clone(cursor), read.index, waits || read.index == Index(0)));
         }
-        let expected = (self.cluster.now, (!is_list).then(|| self.cursor()), index, true);
+        let expected = (self.cluster.now, self.cursor(), index, true);
         same!(RULE, requests, [expected], "the requests within {delay:?}");
         Ok(())
     }
@@ -135,8 +131,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Checks that replication has just failed, and that it retries after `delay` or else after the usual backoff.
-    fn expect_failure(&mut self, cause: &'static str, delay: Option<Duration>) -> CheckOutcome {
+    /// Checks that replication has just failed, and that it retries after the usual backoff.
+    fn expect_failure(&mut self, cause: &'static str) -> CheckOutcome {
         (self.failed, self.failures) = (Some(self.cluster.now), self.failures + 1);
         if self.cluster.now >= self.period_ends {
             (self.logged, self.period_ends) = (BTreeSet::new(), self.cluster.now + MINUTE);
@@ -146,7 +142,7 @@ impl Replica {
         let (reason, events) = self.check_status(Some(cause))?;
         let event = ServerEvent::ReplicationFailed { primary: "dc2".to_owned(), reason, is_repeated };
         same!(RULE, events, [event], "the events after a failure");
-        self.expect_request(delay.unwrap_or(millis(1_000 * self.failures.min(5))), false, Index(0))
+        self.expect_request(millis(1_000 * self.failures.min(5)), Index(0))
     }
 
     /// Returns the real primary's next page.
@@ -169,24 +165,11 @@ impl Replica {
         same!(RULE, (&self.cursor(), self.store().index() > index), (&to, to != from), "the effect of a page");
         if is_last {
             self.expect_success(to.tokens)?;
-            return self.expect_request(PAUSE, false, to.tokens);
+            return self.expect_request(PAUSE, to.tokens);
         }
         self.failures = 0;
         same!(RULE, self.check_status(None)?.1, Vec::<ServerEvent>::new(), "the events after a partial page");
-        self.expect_request(STEP, false, Index(0))
-    }
-
-    /// Checks that the leader requests the full list after `delay`. Since protocol 10, the leader must first request a
-    /// page `refusals` times, and the test refuses each request.
-    fn expect_list_request(&mut self, mut delay: Duration, refusals: u32, index: Index) -> CheckOutcome {
-        if self.store().protocol() >= Protocol::V10 {
-            for remaining in (0..refusals).rev() {
-                self.expect_request(delay, false, Index(0))?;
-                self.answer(Err(Error::NotYet { behind: Vec::new() }));
-                delay = if remaining > 0 { millis(500) } else { STEP };
-            }
-        }
-        self.expect_request(delay, true, index)
+        self.expect_request(STEP, Index(0))
     }
 }
 
@@ -200,8 +183,8 @@ fn pad(page: &mut Page, size: usize) {
 
 /// Answers with errors, and with valid, partial, inconsistent and oversized pages.
 pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
-    let mut replica = Replica::start(rng, Protocol::NEWEST)?;
-    replica.expect_request(STEP, false, Index(0))?;
+    let mut replica = Replica::start(rng)?;
+    replica.expect_request(STEP, Index(0))?;
     for number in 0..16 {
         let choice = rng.below(10);
         if choice < 5 {
@@ -217,7 +200,7 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
                 page.value.digest = page.value.digest.map(|digest| !digest);
                 replica.answer(Ok(Response::AclChanges(page)));
                 replica.cluster.run(STEP);
-                replica.expect_failure("resync", None)?;
+                replica.expect_failure("resync")?;
             }
             2 => {
                 if rng.one_in(10) {
@@ -230,16 +213,12 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
                 replica.answer(Ok(Response::AclChanges(page)));
                 replica.cluster.run(millis(5_000));
                 replica.cluster.feed(SECONDARY, Input::DiskSpace { is_available: true });
-                replica.expect_failure(cause, None)?;
+                replica.expect_failure(cause)?;
             }
             3 if rng.one_in(10) => {
                 pad(&mut page.value, MAX_PAGE_BYTES + 1);
                 replica.answer(Ok(Response::AclChanges(page)));
-                replica.expect_failure("4194304", None)?;
-            }
-            5 if rng.one_in(4) => {
-                replica.answer(Err(Error::AnswerTooLarge { size: 1 << 30 }));
-                replica.expect_failure("upgrade", Some(MINUTE))?;
+                replica.expect_failure("4194304")?;
             }
             6 | 7 => {
                 for _ in 0..*rng.pick(&[1, 1, 2, 6]) {
@@ -250,7 +229,7 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
                         _ => (Ok(Response::Done(true)), "unexpected"),
                     };
                     replica.answer(reply);
-                    replica.expect_failure(cause, None)?;
+                    replica.expect_failure(cause)?;
                 }
             }
             _ => replica.deliver(page)?,
@@ -268,89 +247,14 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Draws a token of the primary. Also returns the copy that a secondary with `protocol` should store, if any.
-fn draw_token(rng: &mut Rng, number: u128, protocol: Protocol) -> (Token, Option<Token>) {
-    let id = if number == 0 { ANONYMOUS.to_owned() } else { format!("t{number}") };
-    let mut token = Token { id, name: rng.below(2).to_string(), ..Token::default() };
-    let mut details = TokenDetails { accessor: Uuid::from_u128(100 + number), ..TokenDetails::default() };
-    let variant = if number == 0 { 0 } else { rng.below(7) };
-    match variant {
-        2 => "key {".clone_into(&mut token.rules),
-        3 => token.syntax = Syntax::CONSUL_TOKEN,
-        4 => details.expires = Some(Duration::from_secs(4_000_000_000)),
-        _ => {}
-    }
-    token.details = (variant >= 3).then(|| Box::new(details));
-    let mut copy = Token { details: token.details.clone().filter(|_| protocol >= Protocol::V9), ..token.clone() };
-    if let (5, Some(details)) = (variant, &mut token.details) {
-        "method".clone_into(&mut details.auth_method);
-        if protocol >= Protocol::V10 {
-            copy = token.clone();
-        }
-    }
-    let is_storable = variant != 2 && (protocol >= Protocol::V9 || !matches!(variant, 3 | 4));
-    (token, is_storable.then_some(copy))
-}
-
-/// Checks replication of the full token list. The leader must write only the differences, in batches of up to 64.
-pub(super) fn lists(rng: &mut Rng) -> CheckOutcome {
-    // Protocols 8 and 9 have no pages, and cannot store every token.
-    let protocol = *rng.pick(&[Protocol::V8, Protocol::V9, Protocol::NEWEST]);
-    let mut replica = Replica::start(rng, protocol)?;
-    replica.expect_list_request(STEP, 3, Index(0))?;
-    let mut stored: BTreeMap<String, Token> = BTreeMap::new();
-    for index in [Index(10), Index(20), Index(30)] {
-        let (mut value, mut copies) = (Vec::new(), BTreeMap::new());
-        for number in 0..*rng.pick(&[6, 12, 12, 110]) {
-            let (token, copy) = draw_token(rng, number, protocol);
-            copies.extend(copy.map(|copy| (copy.id.clone(), copy)));
-            value.push(Arc::new(token));
-        }
-        let written = copies.values().filter(|copy| stored.get(&copy.id) != Some(copy)).count();
-        // A token can lose its details only if it is deleted first.
-        let is_deleted =
-            |old: &&Token| copies.get(&old.id).is_none_or(|new| old.details.is_some() && new.details.is_none());
-        let entries = (written + stored.values().filter(is_deleted).count()) as u64;
-        let list = Response::Tokens(Read { meta: ReadMeta { index, ..ReadMeta::default() }, value });
-        let last = Index(replica.store().index().0 + entries);
-        replica.answer(Ok(list.clone()));
-        for _ in 0..entries.div_ceil(64) {
-            let before = replica.store().index();
-            replica.cluster.run(PAUSE - TICK);
-            same!(RULE, replica.store().index(), before, "the index during a pause");
-            replica.cluster.run(TICK);
-            let batch = replica.store().index().0 - before.0;
-            require!((1..=64).contains(&batch), RULE, "a batch has {batch} of {entries} entries");
-        }
-        same!(RULE, replica.store().index(), last, "the index after {entries} changes");
-        if stored.is_empty() {
-            let created = replica.store().token(ANONYMOUS).map(|token| token.create_index);
-            same!(RULE, created, Some(last), "the index of the anonymous token");
-        }
-        same!(RULE, replica.store().tokens().count(), copies.len(), "the number of tokens");
-        for token in replica.store().tokens() {
-            let token = Token { create_index: Index(0), modify_index: Index(0), ..Token::clone(token) };
-            same!(RULE, Some(&token), copies.get(&token.id), "a copy with {protocol:?}");
-        }
-        if entries > 0 {
-            replica.expect_list_request(millis(1_000), 1, Index(0))?;
-            replica.answer(Ok(list));
-        }
-        replica.expect_success(index)?;
-        replica.expect_list_request(millis(1_000), 1, index)?;
-        stored = copies;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn wrong_digest_at_the_default_cursor_is_reported() -> CheckOutcome {
-        let mut replica = Replica::start(&mut Rng::seeded(1), Protocol::NEWEST)?;
-        replica.expect_request(STEP, false, Index(0))?;
+        let mut replica = Replica::start(&mut Rng::seeded(1))?;
+        replica.expect_request(STEP, Index(0))?;
         let mut page = replica.fetch_page()?;
         assert_eq!(page.value.from, Cursor::default());
         // The replica compares digests only at the end of a scan.
@@ -358,7 +262,7 @@ mod tests {
         page.value.digest = Some(!page.value.digest.unwrap_or_default());
         replica.answer(Ok(Response::AclChanges(page)));
         replica.cluster.run(millis(5_000));
-        replica.expect_failure(STILL_DIFFERS, None)?;
+        replica.expect_failure(STILL_DIFFERS)?;
         let page = replica.fetch_page()?;
         replica.deliver(page)
     }

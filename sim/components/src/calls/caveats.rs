@@ -29,11 +29,7 @@ fn unwrapped(response: &Response, is_cached: bool) -> Option<&Response> {
 
 /// Checks that an empty query fails while a failover datacenter is silent, with the empty result beside the error.
 pub(super) fn failed_failover(rng: &mut Rng) -> CheckOutcome {
-    let of_server = *rng.pick(&[Protocol::V11, Protocol::NEWEST]);
-    let of_client = *rng.pick(&[Protocol::V12, Protocol::NEWEST, Protocol::NEWEST]);
-    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
-        config.protocol = if config.server { of_server } else { of_client };
-    })?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |_| {})?;
     let failover = prepared::Failover { nearest_n: 1, datacenters: None };
     let service = prepared::Service { service: "web".to_owned(), failover, ..prepared::Service::default() };
     let query = prepared::Query { name: "q".to_owned(), service, ..prepared::Query::default() };
@@ -58,41 +54,7 @@ pub(super) fn failed_failover(rng: &mut Rng) -> CheckOutcome {
             }
             _ => None,
         };
-        let expected = (host == 0 || of_client >= Protocol::V13).then_some(("web", 0, 1));
-        same!("caveat/failover", result, expected, "the result at {host}, cached: {is_cached}");
-    }
-    Ok(())
-}
-
-/// Checks that a filtered list of services never fails during an upgrade.
-pub(super) fn services_filter(rng: &mut Rng) -> CheckOutcome {
-    let servers = [(9, "0.6.0"), (11, "0.4.0"), (11, "0.5.0"), (11, "0.10.1"), (12, "")];
-    let (protocol, version) = *rng.pick(&servers);
-    // The client agent and the server that relays to the other datacenter are new, or else the only local server is old.
-    let old = *rng.pick(&[0, 2]);
-    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
-        if config.name == format!("n{}", old + 1) {
-            config.protocol = Protocol(protocol);
-            version.clone_into(&mut config.settings.version);
-        }
-    })?;
-    cluster.must(old, catalog::Request::Register(registration("external", "192.0.2.1", "web")))?;
-    cluster.run(millis(100));
-
-    let mut criteria = Criteria::default();
-    "ServiceName == web".clone_into(&mut criteria.expression);
-    let request = catalog::Request::Services { node_meta: [].into(), read: ReadOptions::default() };
-    for is_cached in [false, true, true] {
-        let request = maybe_cached(refined::Request::new(request.clone()).with_filter(criteria.clone()), is_cached);
-        let call = Call { datacenter: (old == 2).then(|| "dc2".to_owned()), token: None, request };
-        let (reply, _) = ask(&mut cluster, 1, call)?;
-        let Some(Response::ServiceNames(names)) = reply.as_ref().ok().and_then(|it| unwrapped(it, is_cached)) else {
-            return Err(format!("the list of services gave {reply:?}"));
-        };
-
-        // This build applies every filter that it receives, whichever version it claims.
-        let expected = if protocol < 10 { &["consul", "web"][..] } else { &["web"] };
-        same!("caveat/filter", names.value.keys().collect::<Vec<_>>(), expected, "the services in protocol {protocol}");
+        same!("caveat/failover", result, Some(("web", 0, 1)), "the result at {host}, cached: {is_cached}");
     }
     Ok(())
 }

@@ -10,16 +10,11 @@ use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::put;
 use crate::harness::{CheckOutcome, RngExt as _};
 
-/// Checks that each error gives the cause, and tells whether the write may still be committed. A client agent that
-/// predates protocol version 10 must get an older error that makes the same promise about the write.
+/// Checks that each error gives the cause, and tells whether the write may still be committed.
 pub(super) fn failures(rng: &mut Rng) -> CheckOutcome {
     let (servers, is_full) = (*rng.pick(&[1, 3]), !rng.one_in(3));
-    let mut cluster = Cluster::start(rng, Shape::of(servers, 1), |config| {
-        if !config.server {
-            config.protocol = Protocol::V9;
-        }
-    })?;
-    let (leader, old_client) = (cluster.leader(), servers);
+    let mut cluster = Cluster::start(rng, Shape::of(servers, 1), |_| {})?;
+    let (leader, client) = (cluster.leader(), servers);
     // A leader with followers keeps its free space, because it would otherwise try to transfer leadership.
     let faulty: Vec<usize> = (0..servers).filter(|host| !is_full || servers == 1 || *host != leader).collect();
     let names = faulty.iter().map(|host| format!("n{}", host + 1)).collect();
@@ -28,21 +23,16 @@ pub(super) fn failures(rng: &mut Rng) -> CheckOutcome {
 
     cluster.is_holding = true;
     let pending: Vec<_> =
-        (0..=old_client).map(|host| cluster.send(host, Call::new(put(&format!("k{host}"), 1)))).collect();
+        (0..=client).map(|host| cluster.send(host, Call::new(put(&format!("k{host}"), 1)))).collect();
     cluster.run(millis(rng.between(200, 400)));
     for host in &faulty {
         cluster.feed(*host, Input::DiskSpace { is_available: !is_full });
     }
     for (host, id) in pending.into_iter().enumerate() {
-        let error = if host == old_client { Error::LeadershipLost } else { cannot_commit(true) };
-        same!("commit/pending", cluster.wait(id)?.1, Err(error), "a write in the log, sent to host {host}");
+        same!("commit/pending", cluster.wait(id)?.1, Err(cannot_commit(true)), "a write in the log, sent to host {host}");
     }
-    for host in 0..=old_client {
-        let error = match (is_full, host == old_client) {
-            (true, is_old) if is_old || servers == 1 => Error::DiskFull,
-            (false, true) => Error::NoLeader,
-            _ => cannot_commit(false),
-        };
+    for host in 0..=client {
+        let error = if is_full && servers == 1 { Error::DiskFull } else { cannot_commit(false) };
         let id = cluster.send(host, Call::new(put("rejected", 1)));
         same!("commit/rejected", cluster.wait(id)?.1, Err(error), "a new write on host {host}, with {servers} servers");
     }

@@ -45,20 +45,9 @@ fn cancellations(cluster: &Cluster) -> usize {
 /// Checks that a follower or a client agent tries again after each probe while the requests or the replies are lost. The
 /// agent resends a read, and settles a write.
 pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
-    check_resends(rng, Protocol::NEWEST)
-}
-
-/// Checks the same losses with protocol 10, whose servers report no lost calls. The agent resends a read with backoff, and
-/// sends a write only once.
-pub(super) fn resends_without_reports(rng: &mut Rng) -> CheckOutcome {
-    check_resends(rng, Protocol::V10)
-}
-
-fn check_resends(rng: &mut Rng, protocol: Protocol) -> CheckOutcome {
     let patience = millis(*rng.pick(&[1_500, 2_100, 3_700, 7_000, 12_000]));
     let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
         config.limits.forward_wait = patience;
-        config.protocol = protocol;
     })?;
     let (leader, client) = (cluster.leader(), 3);
     let follower = (leader + 1) % 3;
@@ -89,12 +78,7 @@ fn check_resends(rng: &mut Rng, protocol: Protocol) -> CheckOutcome {
         let stays = servers.iter().all(|server| *server == servers[0]);
         require!(stays, "forward/next-server", "{what} left a server that answers probes: {servers:?}");
 
-        let expected = match protocol {
-            Protocol::V10 if is_write => vec![Duration::ZERO],
-            Protocol::V10 => schedule(millis(500), millis(4_000), patience),
-            _ if is_write => settlement_schedule(patience),
-            _ => probe_schedule(millis(250), patience),
-        };
+        let expected = if is_write { settlement_schedule(patience) } else { probe_schedule(millis(250), patience) };
         same!("forward/resend", times, expected, "the attempts of {what}");
         // Each attempt of a write is a call of its own for the server.
         let calls = if is_write { times.len() } else { 1 };
@@ -117,20 +101,10 @@ fn check_resends(rng: &mut Rng, protocol: Protocol) -> CheckOutcome {
 
 /// Checks that a server or a client agent resends calls that are lost on the way to another datacenter.
 pub(super) fn remote_resends(rng: &mut Rng) -> CheckOutcome {
-    check_remote_resends(rng, Protocol::NEWEST)
-}
-
-/// Checks the same losses with protocol 10, whose servers report no lost calls.
-pub(super) fn remote_resends_without_reports(rng: &mut Rng) -> CheckOutcome {
-    check_remote_resends(rng, Protocol::V10)
-}
-
-fn check_remote_resends(rng: &mut Rng, protocol: Protocol) -> CheckOutcome {
     let (patience, silence) = (millis(rng.between(2, 10) * 1_000), millis(rng.between(2, 8) * 1_000));
     let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
         config.limits.forward_wait = patience;
         config.limits.leader_wait = silence;
-        config.protocol = protocol;
     })?;
     let remote = |request| Call { datacenter: Some("DC2".to_owned()), token: None, request };
     let unreachable = || Err(Error::DatacenterUnreachable("dc2".to_owned()));
@@ -158,15 +132,11 @@ fn check_remote_resends(rng: &mut Rng, protocol: Protocol) -> CheckOutcome {
     cluster.sent.clear();
     let (start, id) = (cluster.now, cluster.send(0, remote(get("k", stale()))));
     // After two seconds, the search for another server shifts the following checks by a quarter of their interval.
-    let shift = millis(if protocol > Protocol::V10 && silence > millis(2_000) { 250 } else { 0 });
+    let shift = millis(if silence > millis(2_000) { 250 } else { 0 });
     let end = if is_silent { patience.min(silence + shift) } else { patience };
     same!("forward/timeout", cluster.wait(id)?, (end, unreachable()), "the end of a remote read");
-    let expected = match protocol {
-        Protocol::V10 => schedule(millis(2_000), millis(4_000), end),
-        // Only a report causes a resend.
-        _ if is_silent => vec![Duration::ZERO],
-        _ => probe_schedule(millis(1_000), end),
-    };
+    // Only a report causes a resend.
+    let expected = if is_silent { vec![Duration::ZERO] } else { probe_schedule(millis(1_000), end) };
     same!("forward/resend", attempts(&cluster, 0, start), expected, "the attempts of a remote read");
 
     cluster.drops = Some(|body| matches!(body, Body::Forward(_)));

@@ -105,13 +105,11 @@ pub(super) fn blocking_queries(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that anti-entropy repairs large registrations with one write per difference, in pages if the server has them.
+/// Checks that anti-entropy repairs large registrations with one write per difference, and reads them in pages.
 pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "local-memory/pages";
-    let protocol = *rng.pick(&[Protocol::V12, Protocol::NEWEST, Protocol::NEWEST]);
     let cluster = &mut Cluster::start(rng, Shape::of(1, 1), |config| {
         config.local.sync_interval = millis(10_000);
-        config.protocol = if config.server { protocol } else { Protocol::NEWEST };
     })?;
     for number in 0..50 {
         register(cluster, number, 100_000)?;
@@ -146,6 +144,6 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
     let writes = requests().filter(|it| matches!(it, api::Request::Catalog(_)) && it.read_options().is_none());
     same!(RULE, writes.count(), 3, "the number of writes");
     let has_pages = requests().any(|it| matches!(it, api::Request::Refined(_)));
-    same!(RULE, has_pages, protocol >= Protocol::V13, "the use of pages with protocol {protocol}");
+    require!(has_pages, RULE, "the comparison has used no pages");
     Ok(())
 }

@@ -27,14 +27,9 @@ fn quota(cluster: &Cluster) -> Option<(u64, bool)> {
     cluster.agents[cluster.leader()].quota().map(|it| (it.bytes, it.is_enforced))
 }
 
-/// Checks that the default follows a quorum of the voters, and that older client agents get the error's text.
+/// Checks that the default follows a quorum of the voters.
 pub(super) fn value(rng: &mut Rng) -> CheckOutcome {
-    let old = if rng.below(2) == 0 { Protocol::V9 } else { Protocol::V11 };
-    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
-        if !config.server {
-            config.protocol = old;
-        }
-    })?;
+    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |_| {})?;
     same!("quota/default", [256 << 20, 1 << 30].map(default_quota), [48 << 20, 336 << 20], "the usual defaults");
     same!("quota/default", quota(&cluster), None, "the quota without a known limit");
 
@@ -46,9 +41,7 @@ pub(super) fn value(rng: &mut Rng) -> CheckOutcome {
         same!("quota/default", quota(&cluster), Some((expected, true)), "the quota after report {step}");
     }
 
-    let reply = cluster.ask(3, put("large", 100 << 10))?;
-    let has_text = matches!(&reply, Err(Error::BadQuery(text)) if text.contains("limits.storage_quota_bytes"));
-    require!(has_text, "quota/older-agent", "an agent of protocol {old} got {reply:?}");
+    require!(is_refused(&mut cluster, 3, put("large", 100 << 10))?, "quota/default", "the default is not enforced");
     let leader = cluster.leader();
     configure(&mut cluster, leader, LARGE, Some(0));
     cluster.must(3, put("large", 100 << 10)).map(drop)
@@ -85,31 +78,27 @@ pub(super) fn small_server(rng: &mut Rng) -> CheckOutcome {
 
 /// Checks that an upgrade decides once whether the default quota is enforced, whatever is deleted later.
 pub(super) fn upgrade(rng: &mut Rng) -> CheckOutcome {
-    let to = *rng.pick(&[Protocol::V12, Protocol::NEWEST]);
     let is_above = !rng.one_in(3);
-    let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
-        config.protocol = if config.name == "n3" { Protocol::V11 } else { to };
-    })?;
-    let limit_memory = |cluster: &mut Cluster, quota| (0..2).for_each(|host| configure(cluster, host, SMALL, quota));
-    cluster.must(0, put("large/1", if is_above { 100 << 10 } else { 10 << 10 }))?;
+    let value = vec![7; if is_above { 100 << 10 } else { 10 << 10 }].into();
+    let write = stored::Command::Put { key: bytes("large/1"), value, flags: 0, mode: stored::Mode::Set };
+    let log = vec![Command::Upgrade { to: Protocol::V11 }, Command::Kv(write)];
+    let mut cluster = Cluster::start_from_log(rng, Shape::of(3, 0), log, |_| {})?;
+    let limit_memory = |cluster: &mut Cluster, quota| (0..3).for_each(|host| configure(cluster, host, SMALL, quota));
+
     // Late reports delay the decision until after the deletion.
     let reports_late = rng.one_in(2);
     if !reports_late {
         limit_memory(&mut cluster, None);
     }
-
     cluster.run(millis(2_000));
-    cluster.send(2, Call::new(agent::Request::Leave));
-    cluster.wait_until("the upgrade is active", |it| (0..2).all(|host| it.agents[host].store().protocol() == to))?;
     cluster.must(0, kv::Request::DeleteTree { prefix: bytes("large/") })?;
     limit_memory(&mut cluster, None);
     cluster.run(millis(2_000));
     cluster.must(0, operator::Request::TransferLeader { to: None })?;
     cluster.run(millis(12_000));
-    cluster.agents.remove(&2);
 
     let is_enforced = is_refused(&mut cluster, 0, put("large/1", 100 << 10))?;
-    same!("quota/grace", is_enforced, !is_above, "the refusal after an upgrade to {to}");
+    same!("quota/grace", is_enforced, !is_above, "the refusal after an upgrade");
     let store = cluster.agents[cluster.leader()].store().clone();
     let mut decoder = Decoder::new();
     Encoder::new(Bytes::new(), store.clone(), 500).try_for_each(|it| decoder.feed(&it)).map_err(|it| it.to_string())?;
@@ -151,21 +140,19 @@ pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
     let (new, old) = (Protocol::NEWEST, Protocol::V11);
     // The memory has room for a restore of about 150 keys, and 5/4 of the quota for 28.
     let cases = [
-        // The cluster's protocol, its memory and its setting; the snapshot's protocol and keys; whether it is refused.
-        (new, SMALL, None, new, 26, false),
-        (new, SMALL, None, new, 30, true),
-        (new, SMALL, None, old, 120, false),
-        (new, SMALL, None, old, 200, true),
-        (new, SMALL, Some(0), new, 120, false),
-        (new, SMALL, Some(0), new, 200, true),
-        (old, SMALL, None, old, 120, false),
-        (old, SMALL, None, old, 200, true),
-        (new, None, Some(QUOTA), old, 26, false),
-        (new, None, Some(QUOTA), old, 30, true),
-        (new, None, None, new, 200, false),
+        // The cluster's memory and its setting; the snapshot's protocol and keys; whether it is refused.
+        (SMALL, None, new, 26, false),
+        (SMALL, None, new, 30, true),
+        (SMALL, None, old, 120, false),
+        (SMALL, None, old, 200, true),
+        (SMALL, Some(0), new, 120, false),
+        (SMALL, Some(0), new, 200, true),
+        (None, Some(QUOTA), old, 26, false),
+        (None, Some(QUOTA), old, 30, true),
+        (None, None, new, 200, false),
     ];
-    for case @ (active, memory_limit, setting, protocol, keys, is_too_large) in cases {
-        let mut cluster = Cluster::start(rng, Shape::LONE, |config| config.protocol = active)?;
+    for case @ (memory_limit, setting, protocol, keys, is_too_large) in cases {
+        let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
         configure(&mut cluster, 0, memory_limit, setting);
         cluster.must(0, put("own", 80 << 10))?;
 
@@ -199,14 +186,10 @@ pub(super) fn soft_limits(rng: &mut Rng) -> CheckOutcome {
     settings.soft_memory_limit = SMALL;
 
     for founded_in in [Protocol::V12, Protocol::NEWEST] {
-        let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
-            config.protocol = if config.name == "n3" { founded_in } else { Protocol::NEWEST };
-        })?;
-        (0..2).for_each(|host| cluster.feed(host, Input::Quota(settings)));
-        cluster.run(millis(2_000));
-        cluster.send(2, Call::new(agent::Request::Leave));
+        let log = vec![Command::Upgrade { to: founded_in }];
+        let mut cluster = Cluster::start_from_log(rng, Shape::of(3, 0), log, |_| {})?;
+        (0..3).for_each(|host| cluster.feed(host, Input::Quota(settings)));
         cluster.run(millis(20_000));
-        cluster.agents.remove(&2);
         same!(RULE, cluster.agents[0].store().protocol(), Protocol::NEWEST, "the active protocol");
 
         let is_new = founded_in == Protocol::NEWEST;

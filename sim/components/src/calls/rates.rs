@@ -150,13 +150,8 @@ fn draw_limits(rng: &mut Rng) -> Result<RateLimits, String> {
 
 /// Sends random requests to agents whose rate limits change from time to time.
 pub(super) fn buckets(rng: &mut Rng) -> CheckOutcome {
-    let (shape, is_old) = (Shape::of(*rng.pick(&[1, 3]), 1), rng.one_in(3));
-    let mut cluster = Cluster::start(rng, shape, |config| {
-        if is_old && !config.server {
-            // Before protocol 10, an agent gets a substitute for the error that names the rate limit.
-            config.protocol = Protocol::V9;
-        }
-    })?;
+    let shape = Shape::of(*rng.pick(&[1, 3]), 1);
+    let mut cluster = Cluster::start(rng, shape, |_| {})?;
     let cases = cases(&mut cluster)?;
     let mut models = vec![Model::default(); cluster.agents.len()];
     for step in 0..400 {
@@ -197,12 +192,7 @@ fn check_call(cluster: &mut Cluster, models: &mut [Model], host: usize, case: &C
         models[host].operations.push(Operation::Rpc);
         models[host].operations.extend(rejection.map(|_| Operation::RpcExceeded));
     }
-    let is_old = cluster.agents[host].view().config().protocol < Protocol::V10;
-    let expected = rejection.map(|(what, limit)| match what {
-        Busy::ServerRate if is_old => Error::Busy { what: Busy::OpenCalls, limit },
-        Busy::LeaderRate if is_old => Error::Busy { what: Busy::UncommittedBytes, limit },
-        what => Error::Busy { what, limit },
-    });
+    let expected = rejection.map(|(what, limit)| Error::Busy { what, limit });
     let error = reply.err().filter(|error| *error != Error::NoSuchQuery);
     same!("rate/token-bucket", error, expected, "the error of {}", what());
     models[cluster.leader()].operations.extend(case.operation.filter(|_| rejection.is_none()));

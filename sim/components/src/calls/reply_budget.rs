@@ -82,14 +82,9 @@ pub(super) fn long_waits(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a silent receiver holds the budget for a second in total. The waiting agent has an older protocol, and
-/// gets no other chunks that would extend its deadline.
+/// Checks that a silent receiver holds the budget for a second in total.
 pub(super) fn stalled_receiver(rng: &mut Rng) -> CheckOutcome {
-    let mut cluster = Cluster::start(rng, Shape::of(1, 2), |config| {
-        if !config.server {
-            config.protocol = Protocol::V11;
-        }
-    })?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 2), |_| {})?;
     prepare(&mut cluster, SERVER, SERVER)?;
 
     cluster.intercepts = Some(|sent| sent.from == OTHER && !matches!(sent.envelope.body, Body::Forward(_)));
@@ -117,18 +112,5 @@ pub(super) fn parked_result(rng: &mut Rng) -> CheckOutcome {
     let has_value = matches!(&reply, Ok(Response::Txn(outcome)) if outcome.results.len() == 2);
     require!(has_value, "reply-budget/result-kept", "the write has ended with {:?}", reply.err());
     same!("reply-budget/no-resend", cluster.forwards().count(), 0, "the settlements of a parked result");
-    Ok(())
-}
-
-/// Checks that an agent without chunks gets each reply once, one after another, although it resends its calls.
-pub(super) fn whole_replies(rng: &mut Rng) -> CheckOutcome {
-    const READS: usize = 20;
-    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.protocol = Protocol::V10)?;
-    prepare(&mut cluster, SERVER, SERVER)?;
-
-    let ids: Vec<CallId> = (0..READS).map(|_| cluster.send(CLIENT, Call::new(read()))).collect();
-    for (position, id) in ids.into_iter().enumerate() {
-        expect_success(&mut cluster, id, millis(if position == 0 { 0 } else { 50 }))?;
-    }
     Ok(())
 }

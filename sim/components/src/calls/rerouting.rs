@@ -56,12 +56,9 @@ fn read() -> Request {
 /// Runs the checks of this module on three servers and a client agent.
 pub(super) fn outcomes(rng: &mut Rng) -> CheckOutcome {
     let patience = millis(rng.between(300, 450));
-    // Protocol 10 has other rules for silent servers and lost writes.
-    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
     let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
         config.limits.leader_wait = patience;
         config.limits.offload_rows = Some(1_000);
-        config.protocol = protocol;
     })?;
     let follower = (cluster.leader() + 1) % 3;
     cluster.must(CLIENT, put("k", 1))?;
@@ -181,7 +178,7 @@ fn check_server_choice(cluster: &mut Cluster) -> CheckOutcome {
         cluster.run(millis(1_600) - outage);
 
         let moved = cluster.forwards().find(|(sent, _)| sent.to != lost.server).map(|(sent, _)| sent.at.since(start));
-        let search = if lost.envelope.knows < Protocol::V11 { Duration::ZERO } else { millis(250) / 4 };
+        let search = millis(250) / 4;
         let expected = (!answers_probes).then_some(millis(1_500) + search);
         same!(RULE, moved, expected, "when a blocking query moves to another server");
         cluster.feed(CLIENT, Input::Hangup { id: lost.id });
@@ -206,8 +203,7 @@ fn check_late_answers(cluster: &mut Cluster, follower: usize) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that reads move to a new leader immediately, and that the new leader settles a lost write. Before protocol 11,
-/// the write waits two heartbeat intervals for the old leader instead.
+/// Checks that reads move to a new leader immediately, and that the new leader settles a lost write.
 fn check_leader_change(cluster: &mut Cluster, follower: usize) -> CheckOutcome {
     const RULE: &str = "forward/leader-change";
     let (old, new) = (cluster.leader(), (follower + 1) % 3);
@@ -225,12 +221,7 @@ fn check_leader_change(cluster: &mut Cluster, follower: usize) -> CheckOutcome {
         [1, 1],
         "the blocked queries on both leaders"
     );
-    let expected = if cluster.agents[new].store().protocol() >= Protocol::V11 {
-        (Duration::ZERO, DONE)
-    } else {
-        (HEARTBEAT * 2, Err(Error::LeaderUnreachable))
-    };
-    same!(RULE, cluster.wait(writing.id)?, expected, "a lost write");
+    same!(RULE, cluster.wait(writing.id)?, (Duration::ZERO, DONE), "a lost write");
     Ok(())
 }
 

@@ -145,34 +145,3 @@ pub(super) fn full_followers(rng: &mut Rng) -> CheckOutcome {
     same!("settlement/commit-failure", cluster.wait(id)?.1, expected, "the end of a write that cannot be settled");
     Ok(())
 }
-
-/// Checks that a leader refuses write IDs until the active protocol can record results. The agent repeats the write without
-/// an ID at once, and assigns no IDs for a second.
-pub(super) fn old_servers(rng: &mut Rng) -> CheckOutcome {
-    const RULE: &str = "settlement/unsupported";
-    const CLIENT: usize = 2;
-    const PAUSE: Duration = Duration::from_secs(1);
-    let mut cluster = Cluster::start(rng, Shape::of(2, 1), |config| {
-        // This server keeps the cluster at the last protocol without write IDs.
-        if config.id == peer(1) {
-            config.protocol = Protocol::V10;
-        }
-    })?;
-    if cluster.leader() != 0 {
-        cluster.must(1, operator::Request::TransferLeader { to: Some(peer(0)) })?;
-    }
-    let id = cluster.send(CLIENT, Call::new(put("other", 1)));
-    same!(RULE, cluster.wait(id)?.1, DONE, "the first write");
-    cluster.run(PAUSE);
-
-    let early = *rng.pick(&[TICK, millis(500)]);
-    let tries_id: &[bool] = &[true, false];
-    for (pause, expected) in [(Duration::ZERO, tries_id), (PAUSE - early, &[false]), (early, tries_id)] {
-        cluster.run(pause);
-        cluster.sent.clear();
-        same!(RULE, cluster.ask(CLIENT, put("k", 1))?, DONE, "a write after {pause:?}");
-        let has_id: Vec<_> = cluster.forwards().map(|(sent, _)| sent.header.write.is_some()).collect();
-        same!(RULE, has_id, expected, "whether each attempt after {pause:?} has an ID");
-    }
-    Ok(())
-}

@@ -16,13 +16,14 @@ use lictor_core::api::{Call, Reply, Request, Response, agent};
 use lictor_core::config::{Config, Gossip, Wan};
 use lictor_core::gossip::message::Message;
 use lictor_core::gossip::{Key, Received, Transmit};
-use lictor_core::id::{CallId, WriteSeq};
+use lictor_core::id::{self, CallId, Term, WriteSeq};
 use lictor_core::io::{Fetch, Input, JobOutcome, Notice, Output, Packet};
 use lictor_core::protocol::Protocol;
-use lictor_core::raft::Configuration;
+use lictor_core::raft::{Configuration, Entry, HardState, Payload};
 use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward};
+use lictor_core::store::Command;
 use lictor_core::time::{Duration, Instant};
 
 use super::packets::Header;
@@ -166,6 +167,8 @@ pub(crate) struct Cluster {
     pub(crate) files: BTreeMap<String, Vec<u8>>,
     /// The host whose state files go to `files` instead of those of [`US`].
     pub(crate) files_host: Option<usize>,
+    /// The commands that an earlier release has committed. If there are any, each server starts with a log of them.
+    pub(crate) old_log: Vec<Command>,
     /// The keys with which the host [`US`] authenticates connections.
     pub(crate) connection_keys: Vec<Key>,
     /// The first message of each gossip packet to a host without an agent.
@@ -226,7 +229,15 @@ impl Cluster {
             .iter()
             .filter(|(name, _)| self.keeps_files_of(host) && (name.starts_with("agent/") || name.starts_with("serf/")));
         let files = kept.map(|(name, bytes)| (name.clone(), bytes.clone().into())).collect();
-        let recovered = Recovered { files, ..Recovered::default() };
+        let mut recovered = Recovered { files, ..Recovered::default() };
+        if let Some(members) = config.bootstrap.clone().filter(|_| config.server && !self.old_log.is_empty()) {
+            let commands = self.old_log.iter().map(|command| Payload::Command(command.encode().0));
+            let payloads = std::iter::once(Payload::Configuration(members)).chain(commands);
+            for (index, payload) in (1..).map(id::Index).zip(payloads) {
+                recovered.log.entries.push(Entry { index, term: Term(1), payload });
+                recovered.log.hard_state = HardState { term: Term(1), commit: index, ..HardState::default() };
+            }
+        }
 
         self.agents.insert(host, Agent::start(config, rng.u64(), recovered, self.now));
         self.raft_packets.remove(&host);
@@ -239,13 +250,25 @@ impl Cluster {
 
     /// Starts the agents, and waits until they have formed a cluster.
     pub(crate) fn start(rng: &mut Rng, shape: Shape, configure: impl Fn(&mut Config)) -> Result<Self, String> {
-        let (now, local) = (Instant::from_millis(1 + rng.below(100_000)), shape.servers + shape.clients);
-        let configs = (0..local + usize::from(shape.has_remote)).map(|host| {
+        Self::start_from_log(rng, shape, Vec::new(), configure)
+    }
+
+    /// Starts the agents after an upgrade of all servers, whose log has the commands `old_log`.
+    pub(crate) fn start_from_log(
+        rng: &mut Rng,
+        shape: Shape,
+        old_log: Vec<Command>,
+        configure: impl Fn(&mut Config),
+    ) -> Result<Self, String> {
+        let local = shape.servers + shape.clients;
+        let mut cluster = Self { now: Instant::from_millis(1 + rng.below(100_000)), old_log, ..Self::default() };
+        for host in 0..local + usize::from(shape.has_remote) {
             let mut config = shape.config(host);
             configure(&mut config);
-            config
-        });
-        let mut cluster = Self::new(rng, now, configs);
+            cluster.create(config, rng);
+        }
+        cluster.settle();
+
         let protocol_of = |host: usize| cluster.agents[host].view().config().protocol;
         let local_protocol = (0..shape.servers).map(protocol_of).min();
         let is_ready = |host: usize, agent: &Agent| {
@@ -425,8 +448,7 @@ impl Cluster {
     /// Returns the packet in which a server that shares the log of `host` would send a message.
     pub(crate) fn packet_for(&self, host: usize, envelope: Envelope) -> Packet {
         let concerns_log = matches!(envelope.body, Body::Raft(_) | Body::Announce | Body::Moved { .. } | Body::NoSpace);
-        let has_header = concerns_log && envelope.knows >= Protocol::V11;
-        match has_header.then(|| self.identity(host)).filter(|identity| identity.log.is_some()) {
+        match concerns_log.then(|| self.identity(host)).filter(|identity| identity.log.is_some()) {
             Some(identity) => identity.wrap(&envelope),
             None => envelope.into(),
         }

@@ -73,11 +73,7 @@ pub(super) fn obstacles(rng: &mut Rng) -> CheckOutcome {
             Some(ServerEvent::BootstrapsAlone { name })
         }
         1 => {
-            third.gossip.bootstrap_expect = *rng.pick(&[0, 2, 4]);
-            if third.gossip.bootstrap_expect == 0 {
-                // Only an earlier release needs a value to take part.
-                third.protocol = Protocol::V12;
-            }
+            third.gossip.bootstrap_expect = *rng.pick(&[2, 4]);
             Some(ServerEvent::ExpectMismatch { name, expects: third.gossip.bootstrap_expect, we: 3 })
         }
         2 => {

@@ -3,6 +3,7 @@
 use lictor_core::config::{Config, DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
+use lictor_core::store::Command;
 use lictor_core::state_file;
 use uuid::Uuid;
 
@@ -21,7 +22,12 @@ fn draw(rng: &mut Rng) -> Option<Id> {
 
 /// Starts the agent with `stored` in its data directory.
 fn start(config: &Config, stored: Option<Id>, rng: &mut Rng) -> Cluster {
+    start_from_log(config, stored, Vec::new(), rng)
+}
+
+fn start_from_log(config: &Config, stored: Option<Id>, old_log: Vec<Command>, rng: &mut Rng) -> Cluster {
     let mut cluster = Cluster::single(config, rng);
+    cluster.old_log = old_log;
     cluster.files = stored.iter().map(|id| ("agent/datacenter".to_owned(), state_file::seal(id))).collect();
     cluster.start_agent(config, rng);
     cluster
@@ -53,10 +59,11 @@ pub(super) fn founder(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn leader(rng: &mut Rng) -> CheckOutcome {
     let mut members = peers::voters(&[US, 10, 11]);
     members.servers.iter_mut().for_each(|(id, server)| server.voter = *id == peer(US));
-    // Since protocol 11, the only voter would be a founder, and would not need an agreement.
-    let config = Config { bootstrap: Some(members), protocol: Protocol::V10, ..peers::wan_server(US, "dc1") };
+    // The log is that of an old release, because a founder would need no agreement.
+    let config = Config { bootstrap: Some(members), ..peers::wan_server(US, "dc1") };
     let mut own = draw(rng);
-    let (mut cluster, mut shown) = (start(&config, own, rng), [None, None]);
+    let mut cluster = start_from_log(&config, own, vec![Command::Upgrade { to: Protocol::V10 }], rng);
+    let mut shown = [None, None];
     for incarnation in 1..=6 {
         let other = incarnation as usize % 2;
         // In the last steps, the other servers adopt the leader's ID.
@@ -90,21 +97,19 @@ pub(super) fn leader(rng: &mut Rng) -> CheckOutcome {
 /// Joins a server to a cluster that has already agreed on a datacenter ID. The server must replace its stored ID with
 /// the leader's ID. If the stored ID is another final one, the server belongs to another cluster and stays outside.
 pub(super) fn follower(rng: &mut Rng) -> CheckOutcome {
-    // Protocol 10 does not keep clusters apart.
-    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
-    let mut config = Config { protocol, ..peers::wan_server(US, "dc1") };
+    let mut config = peers::wan_server(US, "dc1");
     let id = Uuid::from_u128(2);
     let stored = draw(rng);
     let mut cluster = start(&config, stored, rng);
     same!(RULE, advertised(&cluster)?, stored, "the ID after a restart");
 
     let bootstrap = Some(peers::voters(&[10]));
-    cluster.start_agent(&Config { bootstrap, datacenter_id: Some(id), protocol, ..peers::server(10) }, rng);
+    cluster.start_agent(&Config { bootstrap, datacenter_id: Some(id), ..peers::server(10) }, rng);
     config.gossip.retry_join = vec![address(10, false).to_string()];
     cluster.start_agent(&config, rng);
     cluster.run(secs(1));
 
-    let is_foreign = protocol > Protocol::V10 && stored.is_some_and(|(own, is_agreed)| is_agreed && own != id);
+    let is_foreign = stored.is_some_and(|(own, is_agreed)| is_agreed && own != id);
     let expected = if is_foreign { stored } else { Some((id, true)) };
     same!(RULE, advertised(&cluster)?, expected, "the ID of a follower that had {stored:?}");
     same!(RULE, cluster.us().raft().is_blank(), is_foreign, "whether a server that had {stored:?} stays outside");

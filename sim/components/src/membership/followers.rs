@@ -212,12 +212,12 @@ pub(super) fn blocked_leader(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a silent follower blocks an upgrade, but delays clients for only three heartbeats. Also checks that the
+/// Checks that a silent follower blocks an upgrade beyond the floor, but delays clients for only three heartbeats. Also checks that the
 /// leader reports each downgrade of a follower once.
 pub(super) fn versions(rng: &mut Rng) -> CheckOutcome {
-    let (mut config, base) = (config(), Protocol::default());
+    let (mut config, base) = (config(), Protocol::FLOOR);
     (config.acl.datacenter, config.acl.by_default) = (Some("dc1".to_owned()), DefaultPolicy::Deny);
-    let needed = *rng.pick(&[base, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::NEWEST]);
+    let needed = *rng.pick(&[base, Protocol::NEWEST]);
     let other = *rng.pick(&[Mode::Healthy, Mode::Silent]);
     let mut group = Group::elect(config, &[Mode::Healthy, other], needed, rng)?;
     group.announce(FIRST);

@@ -220,34 +220,22 @@ pub(super) fn expiring_keys(rng: &mut Rng) -> CheckOutcome {
     writes_within(&mut cluster, "expired keys", secs(11), 0)
 }
 
-/// Checks that expired tokens or old key versions are deleted on time, with a pause between two deletions.
+/// Checks that expired tokens are deleted on time, with a pause between two deletions.
 pub(super) fn retention(rng: &mut Rng) -> CheckOutcome {
     let mut config = config_with_acls();
     config.limits.token_ttl_min = secs(1);
-    let is_history = rng.one_in(2);
-    if is_history {
-        // Only protocol 10 prunes versions by the wall clock. `history_ageing` covers the later protocols.
-        config.protocol = Protocol::V10;
-    }
-
     let mut cluster = start(&config, rng);
     let age = secs(rng.between(3, 6));
     let gap = millis(rng.between(1, 1_200));
-    let (what, pause) = if is_history { ("old versions", millis(500)) } else { ("expired tokens", secs(1)) };
-    if is_history {
-        let mut settings = history::Settings::default();
-        settings.max_age = age;
-        must(&mut cluster, history::Request::Enable { prefix: "1".into(), settings }.into())?;
-    }
-    for flags in 1..=2 {
+    let what = "expired tokens";
+    for _ in 0..2 {
         cluster.run(gap);
         let token = TokenSpec { ttl: Some(age), ..TokenSpec::default() };
         let create = acl::Request::Change(Box::new(acl::Change::CreateToken(token)));
-        let overwrite = kv::Request::Put { key: "1".into(), value: Bytes::new(), flags, mode: PutMode::Set };
-        must(&mut cluster, if is_history { overwrite.into() } else { create.into() })?;
+        must(&mut cluster, create.into())?;
     }
     writes_after(&mut cluster, what, age - gap, 1)?;
-    writes_after(&mut cluster, what, gap.max(pause), 1)?;
+    writes_after(&mut cluster, what, gap.max(secs(1)), 1)?;
     writes_within(&mut cluster, what, secs(2), 0)
 }
 
@@ -276,9 +264,6 @@ pub(super) fn history_ageing(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn initial_writes(rng: &mut Rng) -> CheckOutcome {
     let mut config = Config { autopilot: Some(Autopilot::default()), ..config_with_acls() };
     config.acl.refuses_openly = rng.one_in(2);
-    // The base protocol needs no upgrade, and its tokens have no details.
-    let upgrades = rng.one_in(2);
-    config.protocol = if upgrades { Protocol::NEWEST } else { Protocol::default() };
 
     let mut cluster = Cluster::new(rng, START, []);
     cluster.create(config.clone(), rng);
@@ -290,15 +275,13 @@ pub(super) fn initial_writes(rng: &mut Rng) -> CheckOutcome {
     same!(RULE, has_node(&cluster), false, "whether the server has a node on a full disk");
     set_space(&mut cluster, true);
     same!(RULE, has_node(&cluster), true, "whether the server has a node as soon as its disk has space");
-    // The read-only policy follows the upgrade.
-    let entries = if upgrades { 5 } else { 3 };
-    writes_after(&mut cluster, "the settings, the built-in records and the upgrade", rest, entries)?;
+    writes_after(&mut cluster, "the settings, the built-in records and the upgrade", rest, 5)?;
     writes_within(&mut cluster, "further initial writes", secs(5), 0)?;
     let tokens = [ANONYMOUS, "root"].map(|id| cluster.us().store().token(id).cloned().unwrap_or_default());
     for (token, name) in tokens.iter().zip(["Anonymous Token", "Master Token"]) {
         let details =
             token.details.as_ref().map(|it| (it.created, it.accessor == ANONYMOUS_ACCESSOR, it.accessor.is_nil()));
-        let expected = upgrades.then_some((EPOCH, token.id == ANONYMOUS, false));
+        let expected = Some((EPOCH, token.id == ANONYMOUS, false));
         same!(RULE, (token.name.as_str(), details), (name, expected), "a built-in token");
     }
     let [anonymous, root] = tokens.map(|token| token.create_index);

@@ -112,7 +112,7 @@ pub(super) fn same_name(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that the error for a request that needs an upgrade names exactly the old servers and the failed servers.
+/// Checks that the error for a leader below the floor names exactly the old servers and the failed servers.
 pub(super) fn upgrade_blockers(rng: &mut Rng) -> CheckOutcome {
     let mut cluster = Cluster::single(&peers::client(US), rng);
     let mut expected = Vec::new();
@@ -127,7 +127,7 @@ pub(super) fn upgrade_blockers(rng: &mut Rng) -> CheckOutcome {
         }
     }
     let report = Body::LeaderReply(Some(routes::leader_info(10, 1)));
-    cluster.tell(US, Envelope { knows: Protocol::V9, reads: Protocol::V9, ..peers::envelope_from("dc1", 10, report) });
+    cluster.tell(US, peers::envelope_from("dc1", 11, report));
     let reply = cluster.try_call(US, kv::Request::GetWithTtl { key: "k".into(), read: ReadOptions::default() });
     let is_right = matches!(&reply, Some(Err(Error::NotYet { behind })) if behind.len() == expected.len()
         && behind.iter().zip(&expected).all(|(text, (name, cause))| text.contains(name) && text.contains(cause)));

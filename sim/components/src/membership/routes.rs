@@ -248,9 +248,7 @@ pub(super) fn shuffles(rng: &mut Rng) -> CheckOutcome {
 
 /// Checks how a server chooses between the two servers of a remote datacenter, and how long it trusts their run IDs.
 pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
-    // Protocol 10 resends a read without a report, and leaves a silent server without a search.
-    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
-    let mut cluster = Cluster::single(&Config { protocol, ..peers::wan_server(US, "dc1") }, rng);
+    let mut cluster = Cluster::single(&peers::wan_server(US, "dc1"), rng);
     cluster.gossip(9, true, &[10, 11].map(|number| peers::alive(peers::wan_identity(number, "dc2"), 1)));
     let in_dc2 = |call| Call { datacenter: Some("dc2".to_owned()), ..call };
     let take_runs =
@@ -279,13 +277,10 @@ pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
     cluster.message_from("dc2", order[0], Body::LeaderReply(None));
     cluster.messages.clear();
     cluster.run(secs(1));
-    if protocol > Protocol::V10 {
         same!(RULE, take_route(&mut cluster), None, "the route of a read before the search has found a server");
         cluster.message_from("dc2", order[0], Body::LeaderReply(None));
         cluster.run(millis(250));
-    }
-    let is_resent = moves || protocol == Protocol::V10;
-    same!(RULE, take_route(&mut cluster), is_resent.then_some((order[0], 0)), "the route of a resent read");
+    same!(RULE, take_route(&mut cluster), moves.then_some((order[0], 0)), "the route of a resent read");
     cluster.gossip(9, true, &[peers::dead(&format!("n{}.dc2", order[0]), 1)]);
     same!(RULE, take_route(&mut cluster), Some((order[1], 0)), "the route of a read after its server has failed");
     Ok(())

@@ -18,15 +18,6 @@ use crate::harness::{CheckOutcome, RngExt as _, brief};
 const SERVER: usize = 0;
 const CLIENT: usize = 1;
 
-/// Starts a client agent, and a server with the given protocol.
-fn start(rng: &mut Rng, protocol: Protocol) -> Result<Cluster, String> {
-    Cluster::start(rng, Shape::of(1, 1), |config| {
-        if config.server {
-            config.protocol = protocol;
-        }
-    })
-}
-
 /// Registers an instance of `web` on the node `x<number>`.
 fn register(cluster: &mut Cluster, number: u64, tag: &str, status: &str) -> CheckOutcome {
     let mut instance = registration(&format!("x{number}"), &format!("192.0.2.{number}"), "web");
@@ -107,8 +98,7 @@ fn begin_outage(cluster: &mut Cluster, host: usize) -> CheckOutcome {
 /// Checks that one DNS lookup caches a service for every tag, and the nodes of its instances.
 pub(super) fn shared_entry(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "cache/shared-entry";
-    let protocol = *rng.pick(&[Protocol::V10, Protocol::V11, Protocol::NEWEST]);
-    let mut cluster = start(rng, protocol)?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
     let host = cluster.any_host(rng);
     for number in 1..=6 {
         let tag = *rng.pick(&["a", "B", "v1.2"]);
@@ -141,7 +131,7 @@ pub(super) fn shared_entry(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn empty_results(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "cache/empty-results";
     const FRESH_FOR: Duration = Duration::from_secs(1);
-    let mut cluster = start(rng, Protocol::NEWEST)?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
     let host = cluster.any_host(rng);
     create_query(&mut cluster, "")?;
     let requests = [health_of("web", None, false), instances(None, stale()), execute(0, None)];
@@ -179,7 +169,7 @@ pub(super) fn empty_results(rng: &mut Rng) -> CheckOutcome {
 /// Checks that an empty result is watched exactly while a client blocks on it.
 pub(super) fn empty_watch(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "cache/empty-watch";
-    let mut cluster = start(rng, Protocol::NEWEST)?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
     let request = health_of("web", None, rng.one_in(2));
     let index = index_of(cluster.must(SERVER, request.clone())?);
     let query = |wait| Call::new(cached::Request::new(blocking(request.clone(), index, wait)));
@@ -238,7 +228,7 @@ pub(super) fn eviction(rng: &mut Rng) -> CheckOutcome {
 /// Checks that failed refreshes back off with jitter, and that a lookup shortens a long backoff.
 pub(super) fn backoff(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "cache/backoff";
-    let mut cluster = start(rng, Protocol::NEWEST)?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
     register(&mut cluster, 1, "a", "passing")?;
     let request = instances(Some("x1".to_owned()), stale());
     read_cached(&mut cluster, CLIENT, request.clone())?;
@@ -272,8 +262,7 @@ pub(super) fn backoff(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn query_order(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "cache/query-order";
     const INSTANCES: usize = 4;
-    let protocol = *rng.pick(&[Protocol::V11, Protocol::NEWEST, Protocol::NEWEST]);
-    let mut cluster = start(rng, protocol)?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
     let host = cluster.any_host(rng);
     (1..=INSTANCES as u64).try_for_each(|number| register(&mut cluster, number, "a", "passing"))?;
     let stored = *rng.pick(&["", "x2", "_agent"]);
@@ -281,8 +270,6 @@ pub(super) fn query_order(rng: &mut Rng) -> CheckOutcome {
     let nearest = near.or((stored == "x2").then_some(stored));
     create_query(&mut cluster, stored)?;
 
-    // An older server does not say which instances may swap places, so its order must stay.
-    let is_random = protocol >= Protocol::V12 || host == SERVER;
     read_cached(&mut cluster, host, execute(1, near))?;
     for (limit, length) in [(0, INSTANCES), (2, 2), (9, INSTANCES)] {
         let mut last = BTreeSet::new();
@@ -294,7 +281,7 @@ pub(super) fn query_order(rng: &mut Rng) -> CheckOutcome {
             same!(RULE, (answer.age.is_some(), is_sorted, distinct), (true, true, length), "the hit {found:?}");
             last.extend(found.last().cloned());
         }
-        let expected = if is_random { INSTANCES - usize::from(nearest.is_some()) } else { 1 };
+        let expected = INSTANCES - usize::from(nearest.is_some());
         same!(RULE, last.len(), expected, "the number of instances that came last, with the limit {limit}");
     }
     Ok(())

@@ -201,27 +201,21 @@ pub(super) fn permissions(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that watches of a remote datacenter are shared if its servers support that, and are forwarded otherwise.
-pub(super) fn older_servers(rng: &mut Rng) -> CheckOutcome {
+/// Checks that watches of a remote datacenter are shared.
+pub(super) fn remote_watches(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "copies/shared-key";
     const REMOTE: usize = 2;
 
-    for (protocol, blocked) in [(Protocol::V10, 3), (Protocol::V12, 3), (Protocol::V13, 1)] {
-        let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
-            if config.datacenter == "dc2" {
-                config.protocol = protocol;
-            }
-        })?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |_| {})?;
         cluster.must(REMOTE, put(KEY, 1))?;
         let index = index_of(cluster.must(REMOTE, read(KEY))?);
         let query = Call { datacenter: Some("dc2".to_owned()), ..Call::new(blocking(read(KEY), index, None)) };
         let ids = send_many(&mut cluster, 3, &query);
-        same!(RULE, cluster.agents[REMOTE].open_calls().0, blocked, "the calls on a server of protocol {protocol}");
+        same!(RULE, cluster.agents[REMOTE].open_calls().0, 1, "the calls on the remote server");
 
         cluster.must(REMOTE, put(KEY, 2))?;
         for id in ids {
             same!(RULE, cluster.reply(id, "a remote watch")?, cluster.ask(REMOTE, read(KEY))?, "a remote value");
-        }
     }
     Ok(())
 }

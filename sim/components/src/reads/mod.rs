@@ -19,7 +19,7 @@ tests! {
     cache_refreshes: refreshes, capacity;
     copies: shared_read, freshness, idle, tokens;
     copy_budget: creation, eviction;
-    key_copies: shared_value, lone_watch, freshness, same_answers * 4, permissions, older_servers, budget;
+    key_copies: shared_value, lone_watch, freshness, same_answers * 4, permissions, remote_watches, budget;
     pages: check_page_bytes * 2, check_ttl_text * 4;
     response_sizes: thresholds;
     view_reads: answers, prepared_queries, staleness, filtered_waits;
