@@ -16,10 +16,10 @@ pub use error::Error;
 use hyper::{Method, StatusCode};
 #[doc(inline)]
 pub use lictor_agent::support::go::file_reason as go_file_reason;
+pub use lictor_api::go_json::go_boolean;
 use lictor_client::http_transport::Dialer;
 use lictor_client::transport::{Body, TransportError};
 use lictor_client::{Config, Request, Response};
-pub use lictor_api::go_json::go_boolean;
 pub use options::{Agent, AgentOptions, CONNECTION_OPTIONS, Options};
 use process::until_interrupted;
 pub use process::{Runtime, not_ignored};

@@ -452,7 +452,6 @@ fn save(what: &str, path: &Path, text: &str) -> Result<(), String> {
 
 /// Quotes a path for the shell, if necessary.
 fn quoted(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));
-    if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter.quote(&path.to_string_lossy()).expect("only NUL can fail").into_owned()
 }

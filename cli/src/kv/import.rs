@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use lictor_client::Op;
 use lictor_api::kv_export;
+use lictor_client::Op;
 
 use super::{CommandError, normalized, put};
 use crate::client::{self, Client};

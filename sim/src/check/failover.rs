@@ -1,6 +1,6 @@
 //! Checks that forwarding agents hide the failure of a server from their clients:
 //!
-//! - Under protocol 11, a forwarded write ends with an unknown outcome only if the agent has tried for its whole timeout
+//! - A forwarded write ends with an unknown outcome only if the agent has tried for its whole timeout
 //!   and could not reach a working leader.
 //! - A failed read never reports an unknown outcome.
 //! - A client agent does not serve old data while it can reach a current server.
@@ -22,7 +22,7 @@ use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
 
-/// The time that an agent gets to find a new leader, or to learn that protocol 11 is active.
+/// The time that an agent gets to find a new leader, or to learn that the cluster has formed.
 const DISCOVERY: Duration = Duration::from_secs(3);
 
 /// The maximum age of a stale answer while a current server is reachable.

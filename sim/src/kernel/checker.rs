@@ -52,7 +52,6 @@ pub trait Checker: fmt::Debug + Send {
     }
 
     /// Inspects a packet that an agent sends to its LAN pool.
-    #[doc(hidden)]
     fn handle_gossip(
         &mut self,
         _world: &mut World,
@@ -81,7 +80,6 @@ pub trait Checker: fmt::Debug + Send {
 
     /// Inspects a client's request when it reaches an agent. Unlike `handle_call`, this includes the requests whose
     /// clients have given up while the agent was stalled. They still take effect.
-    #[doc(hidden)]
     fn handle_request(&mut self, _world: &mut World, _host: usize, _request: &Request) -> CheckOutcome {
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! Those releases saved the serde form of a plan, to which the reader still converts every file. Such a plan therefore
 //! needs no translation, except for one renamed action. A script may also set a serde name in a newer plan.
 
+use lictor_core::protocol::Protocol;
 use serde_json::{Map, Value};
 
 use super::COMPLETE;
@@ -10,6 +11,8 @@ use super::saved::{GUEST_TIMES, PHASES, guest_faults};
 use crate::fault::kinds;
 use crate::fault::network::Partition;
 use crate::fault::spelling::{DURATIONS, ISOLATE, short_name};
+
+use crate::plan::Plan;
 
 /// The serde names of `duration`, `recovery` and `faults`. They are accepted, but never suggested.
 pub(super) const KEYS: [&str; 3] = ["trouble_ms", "calm_ms", "troubles"];
@@ -60,4 +63,15 @@ fn remove_overridden<'a>(fields: &mut Map<String, Value>, names: impl IntoIterat
             fields.remove(key);
         }
     }
+}
+
+/// Returns a note for each protocol version below the floor that a datacenter's plan names. The workloads raise it.
+pub(super) fn raised_protocols(plan: &Plan) -> impl Iterator<Item = String> {
+    [("upgrade", "from"), ("old_protocol", "version")].into_iter().filter_map(|(workload, field)| {
+        let version = plan.workloads.get(workload)?.get(field)?.as_u64()?;
+        let floor = Protocol::FLOOR;
+        (version < floor.0.into()).then(|| {
+            format!("{workload}.{field}: agents need protocol {floor}, so the run uses that instead of {version}")
+        })
+    })
 }

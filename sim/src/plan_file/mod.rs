@@ -158,7 +158,8 @@ impl Plan {
         read_file(path)?.parse().map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
     }
 
-    /// Returns a warning for each fault that will be skipped because it starts after the fault phase.
+    /// Returns a warning for each fault that will be skipped because it starts after the fault phase, and for each
+    /// protocol version that is raised to the floor.
     ///
     /// In a hand-written plan, such a fault is an error. In a complete plan, it is only a warning, so that saved
     /// plans keep running.
@@ -170,6 +171,7 @@ impl Plan {
             for (number, fault) in plan.faults.iter().enumerate().filter(|(_, fault)| fault.at_ms > plan.fault_ms) {
                 warnings.push(format!("{prefix}faults[{number}]: {}", too_late(fault.at_ms, plan, "duration")));
             }
+            warnings.extend(legacy::raised_protocols(plan).map(|note| format!("{prefix}{note}")));
         }
         warnings
     }
@@ -177,7 +179,7 @@ impl Plan {
 
 /// Parses the JSON of a plan, and ignores a byte-order mark.
 fn parse_document(text: &str) -> Result<Value, String> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = lictor_core::text_file::str_without_bom(text);
     if text.trim().is_empty() {
         return Err("the plan is empty: write a JSON object, such as `{}` to use the defaults".to_owned());
     }

@@ -174,7 +174,7 @@ impl Context {
     /// Queues the reply to a client's call.
     #[inline]
     pub(super) fn reply_to_client(&mut self, id: CallId, reply: Reply, attribution: Option<Attribution>) {
-        // Between agents, protocol 11 encodes this warning as a reply of its own.
+        // Between agents, this warning is a reply of its own.
         let mut completion = match Answer::write_response(&reply) {
             Some(ordinary) => Completion { has_discarded_history: true, ..Ok(ordinary).into() },
             None => Caveat::resolve(reply),

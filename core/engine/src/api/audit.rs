@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 /// The public IDs behind a call, as of the moment at which the call was allowed or denied.
 ///
-/// The fields are empty if the call ended before that decision, or passed through an agent older than protocol 11.
+/// The fields are empty if the call ended before that decision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Attribution {

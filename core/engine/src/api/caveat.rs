@@ -44,7 +44,8 @@ impl Caveat {
                 Completion { uncertain_result: reply.ok().map(Box::new), ..Err(error).into() }
             }
             Some(Self::Unfiltered) => {
-                Err(Error::NotYet { behind: vec!["a server is too old to filter the list of services".to_owned()] }).into()
+                Err(Error::NotYet { behind: vec!["a server is too old to filter the list of services".to_owned()] })
+                    .into()
             }
             None => reply.into(),
         }

@@ -166,7 +166,7 @@ pub enum Problem {
     /// The server's disk has no space for the log.
     #[error("out of disk space")]
     DiskFull,
-    /// The server's disk is stalled or too slow. Followers older than protocol 10 also report a full disk this way.
+    /// The server's disk is stalled or too slow.
     #[error("slowed by its disk")]
     DiskSlow,
     /// The server responds, but its log is behind. It has not accepted any entries for several seconds.
@@ -205,7 +205,7 @@ pub struct ServerHealth {
     pub last_index: Index,
     /// The time since `healthy` last changed.
     pub stable_for: Duration,
-    /// The reason why the server is unhealthy. Leaders older than protocol 10 report no reason.
+    /// The reason why the server is unhealthy.
     pub problem: Option<Problem>,
 }
 

@@ -50,7 +50,7 @@ const GENERATION_MASK: u64 = (1 << 62) - 1;
 /// `generation`. Ordinary writes do not make it fail.
 ///
 /// Pass the index of any earlier read as `generation`. The index is embedded in the ID, so every step of the restore
-/// carries it, even a delayed duplicate. Servers ignore the condition until protocol 10 is active.
+/// carries it, even a delayed duplicate.
 #[must_use]
 pub fn conditional_id(generation: Index, random: u64) -> Uuid {
     let bytes = Uuid::from_u64_pair(random, generation.0.min(GENERATION_MASK)).into_bytes();

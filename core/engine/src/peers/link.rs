@@ -1,4 +1,4 @@
-//! The additions of protocol 11 to the messages of forwarded calls. They travel in the header of a
+//! The additions to the messages of forwarded calls. They travel in the header of a
 //! [packet](super::packet).
 
 use std::net::SocketAddr;
@@ -52,21 +52,21 @@ pub(crate) enum Signal {
     Chunk(Chunk),
     /// Requests chunks by number. It replaces a leader query.
     Pull { run_id: u64, call: CallId, chunks: Vec<u32> },
-    /// Marks a forwarded registration as an agent's report of check results. It needs protocol 13.
+    /// Marks a forwarded registration as an agent's report of check results.
     CheckReport,
-    /// Asks a follower whom its gossip reaches. It accompanies an announcement, from protocol 13.
+    /// Asks a follower whom its gossip reaches. It accompanies an announcement.
     ReachQuery,
     /// Answers a [`ReachQuery`](Self::ReachQuery) in the same way.
     Reach(Reach),
-    /// Asks how many services the sender's own node has. It replaces a leader query, from protocol 13.
+    /// Asks how many services the sender's own node has. It replaces a leader query.
     ServiceQuery { node: String, version: u64 },
     /// Answers a [`ServiceQuery`](Self::ServiceQuery), and echoes its `version`. It replaces a leader reply.
     ServiceCount { count: u64, version: u64 },
-    /// Names the agent whose registration or new session a follower relays to the leader, from protocol 13.
+    /// Names the agent whose registration or new session a follower relays to the leader.
     Relayed(Sender),
-    /// Marks a forwarded write as one of an agent's anti-entropy, from protocol 14. It has that agent's gossip address.
+    /// Marks a forwarded write as one of an agent's anti-entropy. It has that agent's gossip address.
     OwnWrite(Sender),
-    /// Asks which of these saved members the cluster has removed. It replaces a leader query, from protocol 14.
+    /// Asks which of these saved members the cluster has removed. It replaces a leader query.
     RemovalQuery(Vec<String>),
     /// Answers a [`RemovalQuery`](Self::RemovalQuery) with the removed members. It replaces a leader reply.
     Removed(Vec<String>),
@@ -82,7 +82,7 @@ pub(crate) struct Sender {
 /// The origin of a request that writes to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Author {
-    /// A client of this agent. Before protocol 14, it may also be the agent itself.
+    /// A client of this agent.
     Via(Sender),
     /// This agent's anti-entropy. The address is the agent's gossip address.
     Agent(Sender),
@@ -146,7 +146,7 @@ pub(crate) struct Chunk {
 
 impl Chunk {
     /// Returns the chunk that stands in for a reply that waits. It belongs to a transfer that never completes, so all
-    /// agents since protocol 11 extend the call's deadline. It is not chunk 0, which the agent must pull if the real
+    /// agents extend the call's deadline. It is not chunk 0, which the agent must pull if the real
     /// transfer gets lost.
     pub(crate) const fn keepalive() -> Self {
         Self { transfer: 0, number: 1, count: 2, bytes: Bytes::new() }

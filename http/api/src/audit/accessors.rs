@@ -2,7 +2,7 @@
 //! secrets.
 //!
 //! A lookup is the fallback for a request that ends without an attribution: the request is rejected before it is
-//! authorized, its client disconnects, or a server is older than protocol 11. Rate limits do not apply to lookups.
+//! authorized, or its client disconnects. Rate limits do not apply to lookups.
 //!
 //! The lookup runs before the request, because the request may delete its own token. The lookup is a linearizable read,
 //! so any agent finds a newly created token. If the read fails, the last known accessor is used. If no accessor is

@@ -22,14 +22,18 @@ pub(super) fn failures(rng: &mut Rng) -> CheckOutcome {
     let cannot_commit = |is_in_log| Error::CannotCommit { cause: cause.clone(), is_in_log };
 
     cluster.is_holding = true;
-    let pending: Vec<_> =
-        (0..=client).map(|host| cluster.send(host, Call::new(put(&format!("k{host}"), 1)))).collect();
+    let pending: Vec<_> = (0..=client).map(|host| cluster.send(host, Call::new(put(&format!("k{host}"), 1)))).collect();
     cluster.run(millis(rng.between(200, 400)));
     for host in &faulty {
         cluster.feed(*host, Input::DiskSpace { is_available: !is_full });
     }
     for (host, id) in pending.into_iter().enumerate() {
-        same!("commit/pending", cluster.wait(id)?.1, Err(cannot_commit(true)), "a write in the log, sent to host {host}");
+        same!(
+            "commit/pending",
+            cluster.wait(id)?.1,
+            Err(cannot_commit(true)),
+            "a write in the log, sent to host {host}"
+        );
     }
     for host in 0..=client {
         let error = if is_full && servers == 1 { Error::DiskFull } else { cannot_commit(false) };

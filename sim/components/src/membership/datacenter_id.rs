@@ -3,8 +3,8 @@
 use lictor_core::config::{Config, DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
-use lictor_core::store::Command;
 use lictor_core::state_file;
+use lictor_core::store::Command;
 use uuid::Uuid;
 
 use crate::harness::cluster::{Cluster, millis};

@@ -277,9 +277,9 @@ pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
     cluster.message_from("dc2", order[0], Body::LeaderReply(None));
     cluster.messages.clear();
     cluster.run(secs(1));
-        same!(RULE, take_route(&mut cluster), None, "the route of a read before the search has found a server");
-        cluster.message_from("dc2", order[0], Body::LeaderReply(None));
-        cluster.run(millis(250));
+    same!(RULE, take_route(&mut cluster), None, "the route of a read before the search has found a server");
+    cluster.message_from("dc2", order[0], Body::LeaderReply(None));
+    cluster.run(millis(250));
     same!(RULE, take_route(&mut cluster), moves.then_some((order[0], 0)), "the route of a resent read");
     cluster.gossip(9, true, &[peers::dead(&format!("n{}.dc2", order[0]), 1)]);
     same!(RULE, take_route(&mut cluster), Some((order[1], 0)), "the route of a read after its server has failed");

@@ -207,15 +207,15 @@ pub(super) fn remote_watches(rng: &mut Rng) -> CheckOutcome {
     const REMOTE: usize = 2;
 
     let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |_| {})?;
-        cluster.must(REMOTE, put(KEY, 1))?;
-        let index = index_of(cluster.must(REMOTE, read(KEY))?);
-        let query = Call { datacenter: Some("dc2".to_owned()), ..Call::new(blocking(read(KEY), index, None)) };
-        let ids = send_many(&mut cluster, 3, &query);
-        same!(RULE, cluster.agents[REMOTE].open_calls().0, 1, "the calls on the remote server");
+    cluster.must(REMOTE, put(KEY, 1))?;
+    let index = index_of(cluster.must(REMOTE, read(KEY))?);
+    let query = Call { datacenter: Some("dc2".to_owned()), ..Call::new(blocking(read(KEY), index, None)) };
+    let ids = send_many(&mut cluster, 3, &query);
+    same!(RULE, cluster.agents[REMOTE].open_calls().0, 1, "the calls on the remote server");
 
-        cluster.must(REMOTE, put(KEY, 2))?;
-        for id in ids {
-            same!(RULE, cluster.reply(id, "a remote watch")?, cluster.ask(REMOTE, read(KEY))?, "a remote value");
+    cluster.must(REMOTE, put(KEY, 2))?;
+    for id in ids {
+        same!(RULE, cluster.reply(id, "a remote watch")?, cluster.ask(REMOTE, read(KEY))?, "a remote value");
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use lictor_core::api::Error;
 use lictor_core::api::catalog::{Meta, Service};
 use lictor_core::api::health::Instance;
 use lictor_core::api::prepared::{ExecutedQuery, Failover, Query};
+use lictor_core::case::same_name;
 use lictor_core::prepared::{self, Asking};
 use lictor_core::store::Store;
 use lictor_model::State;
@@ -57,7 +58,7 @@ fn check_result(model: &State, query: &Query, asking: Asking<'_>, result: &Execu
         }
         near => near,
     };
-    let is_own = |it: &Instance| it.node.name.eq_ignore_ascii_case(near);
+    let is_own = |it: &Instance| same_name(&it.node.name, near);
     let far = |it: &Instance| model.distance(near, &it.node.name);
     let starts_near = !rest.iter().any(is_own) || result.instances.first().is_some_and(is_own);
     let mut is_sorted = true;

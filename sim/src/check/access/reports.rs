@@ -2,7 +2,7 @@
 //!
 //! | rule | guarantee |
 //! |---|---|
-//! | `access/report-authorized` | A report needs protocol 13, and comes from the node's own agent with `node:write`. |
+//! | `access/report-authorized` | A report comes from the node's own agent with `node:write`. |
 //! | `access/report-only-results` | A report changes only the status and output of existing checks, and never `serfHealth`. |
 //!
 //! Clients gain no such permission, so [`effects`](super::effects) makes no allowance for it.

@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use lictor_core::agent::Agent;
 use lictor_core::api::Request;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
+use lictor_core::case::without_case;
 use lictor_core::id::CallId;
 use lictor_core::io::Input;
 use lictor_core::status::Observations;
@@ -92,7 +93,7 @@ impl Sample<'_> {
     fn overwritten_at(&self, node: &str) -> Option<Instant> {
         let record = &self.world.record;
         let restored = record.model.restores().last().map(|index| record.committed_at(*index));
-        self.written.get(&node.to_lowercase()).copied().max(restored)
+        self.written.get(without_case(node).as_ref()).copied().max(restored)
     }
 
     /// Returns whether the catalog lists a node as that of a live agent.
@@ -158,7 +159,7 @@ impl Checker for Casualties {
 
     fn handle_request(&mut self, world: &mut World, _: usize, request: &Request) -> CheckOutcome {
         let nodes = written_nodes(request);
-        self.written.extend(nodes.into_iter().map(|node| (node.to_lowercase(), world.now())));
+        self.written.extend(nodes.into_iter().map(|node| (without_case(node).into_owned(), world.now())));
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use lictor_core::agent::Agent;
 use lictor_core::api::{Request, agent};
+use lictor_core::case::same_name;
 use lictor_core::gossip::{Gossip, Name, State};
 use lictor_core::io::{Input, Notice, PoolEvent};
 
@@ -148,7 +149,7 @@ impl Checker for Protocol {
             let configured = world.hosts[host].config.gossip.options.reconnect_timeout;
             // An impostor advertises the ID and the timeout of its original.
             let original = member.strip_prefix(COPY_PREFIX).unwrap_or(member);
-            let ephemeral = world.fleet.ephemeral.iter().find(|(name, _)| name.eq_ignore_ascii_case(original));
+            let ephemeral = world.fleet.ephemeral.iter().find(|(name, _)| same_name(name, original));
             let retention = ephemeral.map_or(configured, |(_, timeout)| *timeout);
             let may_be_old = u128::from(world.now().as_nanos()) > retention.as_nanos() / 2;
             self.replaced.observe(world);

@@ -15,8 +15,7 @@
 //! idle agent must request the confirmation first, which costs a round trip.
 //!
 //! If another server is still in contact with the suspect leader, only this agent cannot reach the leader. That server
-//! then relays this agent's calls until the leader responds again. A server before protocol 11 does not report its
-//! contact, so it must still name the leader after an election timeout.
+//! then relays this agent's calls until the leader responds again.
 
 use std::net::SocketAddr;
 
@@ -49,8 +48,6 @@ struct KnownServer {
     heard: Instant,
     /// The last time at which the server was current, if its last report says that it is stale.
     stale_since: Option<Instant>,
-    /// The arrival time and the staleness of the server's last outdated reply.
-    outdated_reply: Option<(Instant, Duration)>,
     /// The ID of the server's current run, which changes at each restart. 0 if unknown.
     run: u64,
     /// The time at which the server last confirmed that `run` is still its run ID, meaning that it has not restarted.
@@ -243,19 +240,6 @@ impl ServerRouter {
         }
     }
 
-    /// Records the staleness of an outdated reply.
-    pub(crate) fn note_outdated_reply(&mut self, now: Instant, id: PeerId, staleness: Duration) {
-        if let Some(known) = self.list.iter_mut().find(|known| known.id == id) {
-            known.outdated_reply = Some((now, staleness));
-        }
-    }
-
-    /// Returns the staleness of a server's last outdated reply, if that reply arrived within `fresh_for`.
-    pub(crate) fn staleness_of_reply(&self, now: Instant, fresh_for: Duration, id: PeerId) -> Option<Duration> {
-        let (at, staleness) = self.list.iter().find(|known| known.id == id)?.outdated_reply?;
-        (now.since(at) <= fresh_for).then_some(staleness)
-    }
-
     pub(crate) const fn poll_timeout(&self) -> Option<Instant> {
         self.next_shuffle
     }
@@ -293,7 +277,6 @@ impl ServerRouter {
                     address: server.address,
                     heard: Instant::ZERO,
                     stale_since: None,
-                    outdated_reply: None,
                     run: 0,
                     run_confirmed: Instant::ZERO,
                     report: None,

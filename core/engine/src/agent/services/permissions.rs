@@ -12,10 +12,11 @@ use super::Services;
 use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
 use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, Request};
+use crate::case::same_name;
 use crate::config::{ApiScripts, Config};
 use crate::rules::acl::{Access, Authority};
 use crate::services::registrations::{
-    NODE_MAINTENANCE, Registrations, SERVICE_MAINTENANCE, is_same_id, maintenance_id, runs_program,
+    NODE_MAINTENANCE, Registrations, SERVICE_MAINTENANCE, maintenance_id, runs_program,
 };
 use crate::state::authorize::{lacks, rule};
 
@@ -126,10 +127,10 @@ impl Permissions<'_> {
     fn put_check(&self, id: &str, check: &CheckDefinition) -> Result<(), Error> {
         self.replace_checks(id)?;
         let maintained = strip_prefix(id, SERVICE_MAINTENANCE);
-        match maintained.filter(|service| !is_same_id(service, &check.service_id)) {
+        match maintained.filter(|service| !same_name(service, &check.service_id)) {
             // The check would take the ID that another service needs for maintenance mode.
             Some(service) => self.replace_services(service).and_then(|()| self.require("", Access::Write))?,
-            None if is_same_id(id, SERF_CHECK_ID) || is_same_id(id, NODE_MAINTENANCE) => {
+            None if same_name(id, SERF_CHECK_ID) || same_name(id, NODE_MAINTENANCE) => {
                 self.require("", Access::Write)?;
             }
             None => {}
@@ -147,7 +148,7 @@ impl Permissions<'_> {
     /// other nodes, the servers enforce access.
     fn read_aliased(&self, check: &CheckDefinition) -> Result<(), Error> {
         let LaterKinds { alias_service: id, alias_node: node, .. } = &check.later;
-        if !check.ttl.is_zero() || !node.is_empty() && !is_same_id(node, &self.config.name) {
+        if !check.ttl.is_zero() || !node.is_empty() && !same_name(node, &self.config.name) {
             return Ok(());
         }
         if id.is_empty() {
@@ -163,7 +164,7 @@ impl Permissions<'_> {
     /// Checks that the caller may write every existing service with this ID. The comparison of IDs ignores case, as the
     /// catalog does.
     fn replace_services(&self, id: &str) -> Result<(), Error> {
-        let of_server = is_same_id(id, SERVER_SERVICE).then_some(SERVER_SERVICE);
+        let of_server = same_name(id, SERVER_SERVICE).then_some(SERVER_SERVICE);
         let mut names = self.registrations.services_like(id).map(|service| service.name.as_str()).chain(of_server);
         names.try_for_each(|name| self.require(name, Access::Write))
     }
@@ -263,5 +264,5 @@ fn word(access: Access) -> &'static str {
 
 /// Strips `prefix` from an ID, ignoring case.
 fn strip_prefix<'a>(id: &'a str, prefix: &str) -> Option<&'a str> {
-    id.split_at_checked(prefix.len()).filter(|(start, _)| is_same_id(start, prefix)).map(|(_, rest)| rest)
+    id.split_at_checked(prefix.len()).filter(|(start, _)| same_name(start, prefix)).map(|(_, rest)| rest)
 }

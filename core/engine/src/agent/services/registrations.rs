@@ -8,13 +8,14 @@ use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::api::health::{CRITICAL, PASSING, SERVER_SERVICE, WARNING};
 use crate::api::{Call, Error, Reply, Response, ServiceUpdate, agent, catalog};
+use crate::case::same_name;
 use crate::config::Config;
 use crate::disk::file::JobOutcome;
 use crate::id::Ticket;
 use crate::io::{Notice, Output};
 use crate::rules::acl::{Access, Authority};
 use crate::services::registrations::{
-    CallerToken, Change, Counts, InternalOutput, NODE_MAINTENANCE, RegistrationsOutput, is_same_id, mark_scripts,
+    CallerToken, Change, Counts, InternalOutput, NODE_MAINTENANCE, RegistrationsOutput, mark_scripts,
 };
 use crate::time::Instant;
 
@@ -50,7 +51,7 @@ impl Services {
                 }
                 updated.map(|()| Response::Done(true))
             }
-            agent::Request::DeregisterService { id } if cx.config.server && is_same_id(&id, SERVER_SERVICE) => {
+            agent::Request::DeregisterService { id } if cx.config.server && same_name(&id, SERVER_SERVICE) => {
                 Err(Error::ProtectedService)
             }
             agent::Request::DeregisterService { ref id }

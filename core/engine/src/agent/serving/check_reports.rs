@@ -13,8 +13,9 @@ use crate::agent::calls::{Arrival, Caller};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration};
 use crate::api::health::SERF_CHECK_ID;
 use crate::api::{Call, Error, Request, Response};
+use crate::case::same_name;
 use crate::rules::acl::Authority;
-use crate::services::registrations::{Report, is_same_id};
+use crate::services::registrations::Report;
 use crate::state::store::catalog::complete;
 use crate::state::store::{Command, Store};
 
@@ -101,8 +102,8 @@ fn report_in(call: &Call) -> Option<&Registration> {
 /// The owner must match too. Otherwise a client could register another service's IDs with the agent, and let the agent's
 /// token set the health of that service.
 fn reported_row<'a>(store: &'a Store, node: &str, result: &Check) -> Option<&'a Check> {
-    let stored = store.check(node, &result.id).filter(|stored| !is_same_id(&stored.id, SERF_CHECK_ID))?;
+    let stored = store.check(node, &result.id).filter(|stored| !same_name(&stored.id, SERF_CHECK_ID))?;
     let has_same_name = stored.service_id.is_empty()
-        || store.service(node, &stored.service_id).is_some_and(|it| is_same_id(&it.name, &result.service_name));
-    (has_same_name && is_same_id(&stored.service_id, &result.service_id)).then_some(&**stored)
+        || store.service(node, &stored.service_id).is_some_and(|it| same_name(&it.name, &result.service_name));
+    (has_same_name && same_name(&stored.service_id, &result.service_id)).then_some(&**stored)
 }

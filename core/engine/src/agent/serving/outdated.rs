@@ -57,9 +57,6 @@ impl Agent {
         let Some(router) = self.membership.router_of(&self.cx.config, server).filter(|it| it.has_choice()) else {
             return false;
         };
-        if !is_acl {
-            router.note_outdated_reply(self.cx.now, server, meta.last_contact);
-        }
         let until = if router.first() == Some(server) { self.survey(server) } else { Some(self.cx.now) };
         let Some(until) = until.filter(|until| may_wait && self.cx.now <= *until) else { return false };
         if let Some(open) = self.calls.get_mut(ticket) {
@@ -69,22 +66,20 @@ impl Agent {
         true
     }
 
-    /// Handles a server's answer to a leader query. Before protocol 11, the answer does not report the server's
-    /// staleness, so only its replies show that it has a leader but is behind.
+    /// Handles a server's answer to a leader query.
     pub(in crate::agent) fn handle_staleness(&mut self, server: PeerId, has_leader: bool, reported: Option<Staleness>) {
         let now = self.cx.now;
         let fresh_for = self.timeout_of_routed();
         let limit = staleness_limit(&self.cx.config);
-        let staleness = reported.map(|reported| Duration::from_millis(reported.contact_ms));
-        self.note_staleness(server, staleness.unwrap_or_default());
+        let staleness = reported.map_or_default(|reported| Duration::from_millis(reported.contact_ms));
+        self.note_staleness(server, staleness);
 
         let Some(router) = self.membership.router_of(&self.cx.config, server) else { return };
-        let freshness =
-            match staleness.or_else(|| router.staleness_of_reply(now, fresh_for, server)).unwrap_or_default() {
-                age if !has_leader || age > limit => Freshness::Outdated,
-                age if age > limit / 2 => Freshness::Doubtful,
-                _ => Freshness::Current,
-            };
+        let freshness = match staleness {
+            age if !has_leader || age > limit => Freshness::Outdated,
+            age if age > limit / 2 => Freshness::Doubtful,
+            _ => Freshness::Current,
+        };
         let applied = reported.map(|reported| reported.applied);
         let left = router.handle_freshness(now, fresh_for, server, freshness, applied);
         for ticket in left.iter().flat_map(|server| self.dependent_calls(*server)).collect::<Vec<_>>() {

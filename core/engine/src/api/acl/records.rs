@@ -14,7 +14,7 @@ use crate::time::Duration;
 pub const GLOBAL_MANAGEMENT: Uuid = Uuid::from_u128(1);
 
 /// The ID of the built-in policy that allows reading everything. It is an ordinary record, which the leader of the primary
-/// datacenter creates once protocol 12 is active, unless an import has brought it.
+/// datacenter creates, unless an import has brought it.
 pub const GLOBAL_READ_ONLY: Uuid = Uuid::from_u128(2);
 
 /// The accessor of the anonymous token.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::Registrations;
 use super::definition::StatusSource;
 use super::registry::{self, Origin};
-use super::sync::is_same_id;
 use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, WARNING};
+use crate::case::same_name;
 use crate::time::Instant;
 
 /// The placeholder for details that an alias check must not reveal. If another check does not belong to the alias's own
@@ -59,7 +59,7 @@ impl Registrations {
     }
 
     fn is_other_node(&self, node: &str) -> bool {
-        !node.is_empty() && !is_same_id(node, &self.node.name)
+        !node.is_empty() && !same_name(node, &self.node.name)
     }
 
     /// Returns the status and output of an alias check. `reader` is the check, and `alias` is its target. The output
@@ -96,7 +96,7 @@ impl Registrations {
             };
             // No ACL token guards this read. If a client registered the alias, it therefore sees only the status of
             // checks outside its own service, and not their names or output.
-            let is_foreign = !is_same_id(&check.entry.service_name, &reader.entry.service_name);
+            let is_foreign = !same_name(&check.entry.service_name, &reader.entry.service_name);
             if self.enforces_rules && reader.origin == Origin::Client && is_foreign {
                 return Some((HIDDEN, status, HIDDEN.to_owned()));
             }

@@ -7,12 +7,13 @@ use super::registry::Origin;
 use super::schedule::Due;
 use super::sync::{
     CatalogState, Deregistered, Item, MAX_WRITE_BYTES, MAX_WRITE_CHECKS, NodeRow, ReadAnswer, Sync, SyncAction, Write,
-    folded, is_same_id, is_transient,
+    folded, is_transient,
 };
 use super::{RegistrationEvent, Registrations, RegistrationsOutput};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
 use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, Reply, Request, Response, agent};
+use crate::case::same_name;
 use crate::peers::wire;
 use crate::time::Instant;
 
@@ -357,7 +358,7 @@ impl Registrations {
                     Item::Service(id) => (Item::Service(folded(id)), self.service(id).map(|service| &service.name)),
                     Item::Check(id) => (Item::Check(folded(id)), self.check(id).map(|check| &check.service_name)),
                 };
-                owners.get(&key).zip(owner).is_some_and(|(stored, owner)| !is_same_id(stored, owner))
+                owners.get(&key).zip(owner).is_some_and(|(stored, owner)| !same_name(stored, owner))
             }));
         }
         for item in &displaced {
@@ -418,10 +419,10 @@ impl Registrations {
             let item = Item::Check((*id).to_owned());
             let registered = self.registry.check(id).map(|check| &check.entry.service_id);
             let owner = registered.or_else(|| self.sync.deregistered(&item).map(|it| &it.service));
-            if owner.is_some_and(|owner| !is_same_id(owner, &in_catalog.service_id)) {
+            if owner.is_some_and(|owner| !same_name(owner, &in_catalog.service_id)) {
                 self.sync.moved.insert(item.clone());
             }
-            if !is_same_id(id, SERF_CHECK_ID) && self.registry.check(id).is_none() {
+            if !same_name(id, SERF_CHECK_ID) && self.registry.check(id).is_none() {
                 mark_unknown(&mut self.sync, item, &in_catalog.service_id);
             }
         }
@@ -435,11 +436,11 @@ fn catalog_owners<'a>(
     checks: &BTreeMap<&str, &'a Check>,
 ) -> BTreeMap<Item, &'a str> {
     let mut owners = BTreeMap::new();
-    for (id, service) in services.iter().filter(|(id, _)| !is_same_id(id, SERVER_SERVICE)) {
+    for (id, service) in services.iter().filter(|(id, _)| !same_name(id, SERVER_SERVICE)) {
         owners.insert(Item::Service(folded(id)), service.name.as_str());
     }
 
-    for (id, check) in checks.iter().filter(|(id, _)| !is_same_id(id, SERF_CHECK_ID)) {
+    for (id, check) in checks.iter().filter(|(id, _)| !same_name(id, SERF_CHECK_ID)) {
         // A check of the node can have any `service_name`, and a renamed service can leave an outdated one.
         let owner = match check.service_id.as_str() {
             "" => "",

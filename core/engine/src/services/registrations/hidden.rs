@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 
 use super::Registrations;
-use super::item::{folded, is_same_id};
+use super::item::folded;
 use crate::api::catalog::Service;
 use crate::api::health::SERVER_SERVICE;
+use crate::case::same_name;
 use crate::time::{Duration, Instant};
 
 /// The interval between queries while an answer is missing or shows a surplus.
@@ -73,6 +74,6 @@ impl Registrations {
 
 /// Returns the number of catalog rows that these services occupy, apart from the row that the leader maintains.
 pub(crate) fn count_services<'a>(services: impl Iterator<Item = &'a Service>) -> u64 {
-    let own = services.filter(|service| !is_same_id(&service.id, SERVER_SERVICE));
+    let own = services.filter(|service| !same_name(&service.id, SERVER_SERVICE));
     own.map(|service| folded(&service.id)).collect::<BTreeSet<_>>().len() as u64
 }

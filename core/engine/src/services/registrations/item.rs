@@ -13,15 +13,10 @@ impl Item {
     /// Returns whether two items are of the same type and have the same ID, ignoring case.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Service(a), Self::Service(b)) | (Self::Check(a), Self::Check(b)) => is_same_id(a, b),
+            (Self::Service(a), Self::Service(b)) | (Self::Check(a), Self::Check(b)) => same_name(a, b),
             _ => false,
         }
     }
-}
-
-/// Returns whether two IDs are equal. IDs are compared case-insensitively, as in the catalog.
-pub(crate) fn is_same_id(a: &str, b: &str) -> bool {
-    same_name(a, b)
 }
 
 /// Returns the case-folded form of an ID.

@@ -121,7 +121,7 @@ pub(crate) use startup::SYNCING_TAG;
 use startup::Startup;
 use state_files::StateFiles;
 use sync::Sync;
-pub(crate) use sync::{is_same_id, is_transient};
+pub(crate) use sync::is_transient;
 use tokens::Tokens;
 pub(crate) use update::CallerToken;
 use writer::Writer;

@@ -12,11 +12,12 @@ use super::registry::{Check, Origin, Service};
 use super::repeats::Thresholds;
 use super::schedule::Due;
 use super::size::{ServiceSize, Size};
-use super::sync::{Deregistered, Item, is_same_id};
+use super::sync::{Deregistered, Item};
 use super::{RegistrationEvent, Registrations, RegistrationsOutput};
 use crate::api::agent::{CheckDefinition, ServiceDefinition};
 use crate::api::health::{CRITICAL, SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, catalog};
+use crate::case::same_name;
 use crate::time::{Duration, Instant};
 
 /// The policy for choosing a check's initial status when the check is registered again.
@@ -300,7 +301,7 @@ impl Registrations {
             .as_ref()
             .map(|old| &old.entry.service_id)
             .or_else(|| self.sync.deregistered(&item).map(|it| &it.service));
-        if former.is_some_and(|former| !is_same_id(former, &check.entry.service_id)) {
+        if former.is_some_and(|former| !same_name(former, &check.entry.service_id)) {
             self.sync.moved.insert(item);
         }
         self.registry.put_check(check);
@@ -321,7 +322,7 @@ impl Registrations {
         change.items.insert(Item::Service(id.to_owned()));
         let service = self.registry.remove_service(id);
         self.are_aliases_stale = true;
-        if service.is_none() && is_same_id(id, SERVER_SERVICE) {
+        if service.is_none() && same_name(id, SERVER_SERVICE) {
             return;
         }
         let checks: Vec<_> = self.registry.checks_of(id).cloned().collect();
@@ -340,7 +341,7 @@ impl Registrations {
         change.items.insert(Item::Check(id.to_owned()));
         let check = self.registry.remove_check(id);
         self.release(id);
-        if check.is_none() && is_same_id(id, SERF_CHECK_ID) {
+        if check.is_none() && same_name(id, SERF_CHECK_ID) {
             return;
         }
         self.cancel_check(id);
@@ -356,7 +357,7 @@ impl Registrations {
             deregistered = self.deregistration(&item, &check.token, check.origin);
             deregistered.service = check.entry.service_id;
         }
-        if is_same_id(id, SERF_CHECK_ID) {
+        if same_name(id, SERF_CHECK_ID) {
             // The servers own the `serfHealth` row and repair it. Deleting the row would end the node's sessions.
             self.sync.settle(&item);
         } else {

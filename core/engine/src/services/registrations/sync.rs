@@ -18,11 +18,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(crate) use super::item::is_same_id;
 pub(super) use super::item::{Item, folded};
 use super::waits::Waits;
 use crate::api::Error;
 use crate::api::catalog::{Check, NodeServices};
+use crate::case::same_name;
 use crate::id::Term;
 use crate::id::Ticket;
 use crate::rng::Rng;
@@ -407,7 +407,7 @@ impl Sync {
     /// Returns whether a pending write involves this service, one of its checks, or the given check.
     pub(super) fn is_busy(&self, service: &str, check: Option<&Item>) -> bool {
         self.writes.values().any(|write| {
-            (!service.is_empty() && is_same_id(&write.service, service))
+            (!service.is_empty() && same_name(&write.service, service))
                 || check.is_some_and(|check| write.items.iter().any(|(item, _)| item.is_same(check)))
         })
     }
