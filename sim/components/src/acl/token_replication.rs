@@ -1,22 +1,20 @@
 //! Checks the requests, writes, events and status of token replication. The test answers in place of the primary
 //! datacenter, `dc2`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use lictor_core::api::acl::{self, ANONYMOUS, AgentToken, Cursor, Page, Replication, Syntax, Token, TokenDetails};
-use lictor_core::api::{Error, Read, ReadMeta, ReadOptions, Reply, Request, Response, agent};
+use lictor_core::api::acl::{self, AgentToken, Cursor, Page, Replication, Token};
+use lictor_core::api::{Error, Read, ReadOptions, Reply, Request, Response, agent};
 use lictor_core::id::Index;
 use lictor_core::io::{Input, Notice, ServerEvent};
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
-use uuid::Uuid;
 
 use super::tokens::set;
-use crate::harness::cluster::{Cluster, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "tokens/replication";

@@ -1,13 +1,10 @@
 //! Checks the replies that have a caveat: a failed failover, and a filter that an old server ignores.
 
-use lictor_core::api::filter::Criteria;
-use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, cached, catalog, prepared, refined};
-use lictor_core::protocol::Protocol;
+use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, cached, prepared};
 use lictor_core::rng::Rng;
 
-use crate::harness::cluster::{Cluster, Shape, millis};
-use crate::harness::requests::registration;
-use crate::harness::{CheckOutcome, RngExt as _};
+use crate::harness::cluster::{Cluster, Shape};
+use crate::harness::CheckOutcome;
 
 fn ask(cluster: &mut Cluster, host: usize, call: Call) -> Result<(Reply, Option<Box<Response>>), String> {
     let id = cluster.send(host, call);

@@ -3,7 +3,6 @@
 use lictor_core::api::{Call, Error, Response};
 use lictor_core::error::CommitFailure;
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 
 use crate::harness::cluster::{Cluster, Shape, millis};

@@ -4,7 +4,6 @@ use lictor_core::agent::Operation;
 use lictor_core::api::{Call, Consistency, Error, ReadOptions, Response, status};
 use lictor_core::id::CallId;
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::Body;
 use lictor_core::time::{Duration, Instant};

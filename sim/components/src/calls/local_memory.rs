@@ -4,12 +4,11 @@ use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
 use lictor_core::api::{self, Call, Error, ReadOptions, Response, catalog};
 use lictor_core::error::{Busy, CommitFailure};
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 
 use super::quota::configure;
 use crate::harness::cluster::{Cluster, Shape, millis};
-use crate::harness::{CheckOutcome, RngExt as _};
+use crate::harness::CheckOutcome;
 
 const CLIENT: usize = 1;
 

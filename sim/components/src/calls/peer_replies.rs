@@ -9,12 +9,11 @@ use lictor_core::io::{Input, Notice, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
-use lictor_core::time::Duration;
 use lictor_core::wire::{self, Content};
 
 use crate::harness::CheckOutcome;
 use crate::harness::cluster::{Cluster, Shape, millis};
-use crate::harness::requests::{blocking, get, index_of, instances, list, put, registration, stale};
+use crate::harness::requests::{blocking, get, index_of, instances, list, registration, stale};
 
 /// Checks that a server rejects exactly the replies that exceed the size limit of a message.
 pub(super) fn sizes(rng: &mut Rng) -> CheckOutcome {

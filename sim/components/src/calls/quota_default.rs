@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lictor_core::api::snapshot::{self, Step};
 use lictor_core::api::storage::{Settings, default_quota};
-use lictor_core::api::{Call, Error, agent, kv, operator};
+use lictor_core::api::{kv, operator};
 use lictor_core::id::Index;
 use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
@@ -16,7 +16,7 @@ use lictor_core::time::Duration;
 use super::quota::{QUOTA, conditions, configure, is_refused};
 use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::{bytes, put};
-use crate::harness::{CheckOutcome, RngExt as _};
+use crate::harness::CheckOutcome;
 
 /// The memory limit whose default quota is [`QUOTA`].
 const SMALL: Option<u64> = Some(16 * QUOTA);

@@ -8,7 +8,6 @@ use lictor_core::api::{
     prepared, session, snapshot, status,
 };
 use lictor_core::error::Busy;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 

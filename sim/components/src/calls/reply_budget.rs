@@ -3,7 +3,6 @@
 use lictor_core::api::txn::Verb;
 use lictor_core::api::{Call, Error, Request, Response};
 use lictor_core::id::CallId;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::Body;
 use lictor_core::time::Duration;

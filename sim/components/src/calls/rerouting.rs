@@ -3,7 +3,6 @@
 use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, operator, snapshot};
 use lictor_core::id::{CallId, Term};
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::time::Duration;

@@ -1,20 +1,18 @@
 //! Loses the messages of forwarded writes, and checks that each write takes effect once and returns its true result.
 
 use lictor_core::api::kv::{self, PutMode};
-use lictor_core::api::{Call, Error, Reply, Request, Response, operator};
+use lictor_core::api::{Call, Error, Reply, Request, Response};
 use lictor_core::error::CommitFailure;
 use lictor_core::id::{Index, Term};
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, ForwardOutcome};
-use lictor_core::time::Duration;
 
 use super::route::Route;
-use crate::harness::cluster::{Cluster, Sent, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Sent, Shape};
 use crate::harness::packets::{Verdict, WriteNote};
 use crate::harness::requests::{bytes, put};
-use crate::harness::{CheckOutcome, RngExt as _, peer};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const DONE: Reply = Ok(Response::Done(true));
 

@@ -18,7 +18,6 @@ use lictor_core::gossip::message::Message;
 use lictor_core::gossip::{Key, Received, Transmit};
 use lictor_core::id::{self, CallId, Term, WriteSeq};
 use lictor_core::io::{Fetch, Input, JobOutcome, Notice, Output, Packet};
-use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Configuration, Entry, HardState, Payload};
 use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;

@@ -7,7 +7,6 @@ use lictor_core::gossip::member::{Intent, IntentKind};
 use lictor_core::gossip::message::Message;
 use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::io::ServerEvent;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, BootstrapMessage};
 use lictor_core::time::Duration;

@@ -9,7 +9,7 @@ use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::io::PoolEvent;
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
-use lictor_core::rpc::{Body, Envelope};
+use lictor_core::rpc::Body;
 use uuid::Uuid;
 
 use super::routes;

@@ -7,7 +7,6 @@ use lictor_core::gossip::member::{Intent, IntentKind};
 use lictor_core::gossip::message::Message;
 use lictor_core::id::{Incarnation, LamportTime, Term};
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, ForwardOutcome, LeaderInfo};
 use lictor_core::time::{Duration, Instant};

@@ -7,7 +7,6 @@ use lictor_core::api::catalog::{self, Check, Filter};
 use lictor_core::api::{Call, ReadOptions, Request, Response, health, prepared};
 use lictor_core::dns::{self, Caching, Code, Kind, Lookup, Question};
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 

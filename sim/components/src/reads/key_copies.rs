@@ -5,7 +5,6 @@ use lictor_core::api::{Call, Consistency, ReadOptions, Request, Response, kv};
 use lictor_core::config::DefaultPolicy;
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, ForwardOutcome};
 use lictor_core::time::Duration;

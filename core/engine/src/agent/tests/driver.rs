@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use crate::agent::Agent;
 use crate::api::{Call, Reply, Request};
 use crate::config::{self, Config, Limits};
-use crate::id::{CallId, JobId, PeerId, Term};
+use crate::id::{CallId, PeerId, Term};
 use crate::io::{BackgroundTask, FileOp, Input, Job, JobOutcome, Output};
 use crate::peers::packet::Packet;
 use crate::peers::rpc::{Body, Envelope, Forward};
