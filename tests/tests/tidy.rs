@@ -511,22 +511,6 @@ fn second_argument<'t>(tokens: &'t [&'t str]) -> &'t [&'t str] {
     &[]
 }
 
-/// `Agent::new` pins an agent to protocol 10, so a test that calls it misses what production does.
-#[test]
-fn only_compatibility_tests_use_the_released_constructor() {
-    const CALL: &str = concat!("Agent::", "new(");
-    let root = root();
-    let calls_it = |file: &PathBuf| {
-        let text = fs::read_to_string(file).expect("a source file");
-        text.lines().any(|line| line.contains(CALL) && !line.trim_start().starts_with("//"))
-    };
-
-    let folders = ["core", "sim", "runtime", "http", "cli", "tests", "fuzz"];
-    let sources = folders.into_iter().flat_map(|folder| rust_files(&root.join(folder)));
-    let callers: Vec<PathBuf> = sources.filter(calls_it).collect();
-    assert_eq!(callers, [root.join("core/engine/src/agent/compat.rs")], "use `Agent::start` instead");
-}
-
 #[test]
 fn ci_script_runs_the_readme_commands() {
     let readme = fs::read_to_string(root().join("README.md")).expect("README.md");

@@ -38,7 +38,7 @@ impl Cluster {
         while !cluster.agents.values().all(|agent| agent.store().protocol() == Protocol::NEWEST) {
             assert!(cluster.now < Instant::from_millis(60_000), "the cluster does not reach the newest protocol");
             cluster.now = cluster.now + Duration::from_millis(50);
-            cluster.inputs.extend((1..=servers).map(|n| (address(n), Input::Timeout.into())));
+            cluster.inputs.extend((1..=servers).map(|n| (address(n), Input::Timeout)));
             cluster.run();
         }
         cluster

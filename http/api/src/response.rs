@@ -220,7 +220,6 @@ pub(crate) fn confirm(mut response: HttpResponse, parameter: &'static str) -> Ht
 /// Returns the reply that an HTTP client gets for a finished call, and the text of its [`WARNING`] header, if any.
 ///
 /// A prepared query whose failover has failed gets its empty result, which clients of Consul expect.
-#[must_use]
 #[inline]
 pub fn reply_and_warning(completion: Completion) -> (Reply, Option<&'static str>) {
     const HISTORY_DISCARDED: &str = "too many keys were deleted at once, so the whole history of their prefix was \

@@ -136,7 +136,6 @@ impl Routed<'_> {
 
 /// The result of [`Api::translate`].
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 pub enum Translation {
     /// The request is invalid, redirected or answered by [`Api::probe`], so the agent is not called.
     Respond(HttpResponse),

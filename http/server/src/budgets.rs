@@ -182,7 +182,6 @@ impl<'r> Share<'r> {
 
 #[cfg(test)]
 mod tests {
-    
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use lictor_core::api::{Error, Read, ReadMeta, Request};

@@ -174,7 +174,7 @@ impl Resolver {
             Some(caching) => caching.apply(call),
             None => call,
         };
-        let reply = timeout(ANSWER_TIMEOUT, self.handle.call(call)).await.ok()?;
+        let reply = timeout(ANSWER_TIMEOUT, self.handle.call(call)).await.ok()?.reply;
         if !dns::is_large(&reply) {
             return Some(next(self, self.interpret_reply(query, reply)));
         }

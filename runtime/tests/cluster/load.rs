@@ -99,7 +99,7 @@ async fn write_loop(writer: usize, shared: Arc<Mutex<Shared>>) {
         };
         let key = format!("load/{writer}/{n:06}");
         let call = handle.call(put_call(&key, key.as_str()));
-        match tokio::time::timeout(WRITER_TIMEOUT, call).await {
+        match tokio::time::timeout(WRITER_TIMEOUT, call).await.map(|completion| completion.reply) {
             Ok(Ok(Response::Done(true))) => shared.lock().unwrap().acknowledge(key),
             // These errors are expected when a server leaves or the leader changes. The write may or may not have been
             // applied.

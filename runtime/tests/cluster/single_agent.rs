@@ -48,13 +48,13 @@ async fn dropping_a_call_cancels_it() {
     let query = || Box::pin(handle.call(get_call("key", Consistency::Default, index)));
     let mut first = query();
     begin(&mut first).await;
-    let refused = with_timeout("a query is refused", query()).await;
+    let refused = with_timeout("a query is refused", query()).await.reply;
     assert!(matches!(refused, Err(Error::Busy { .. })), "unexpected: {refused:?}");
     drop(first);
     let mut second = query();
     begin(&mut second).await;
     put(&handle, "key", "new").await;
-    let woken = with_timeout("the query wakes", second).await.unwrap();
+    let woken = with_timeout("the query wakes", second).await.reply.unwrap();
     let Response::KvEntries(read) = woken else { panic!("unexpected: {woken:?}") };
     assert_eq!(value(&read).as_deref(), Some("new"));
     server.shutdown().await;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lictor_core::agent::Agent;
-use lictor_core::api::Request;
+use lictor_core::api::{Completion, Request};
 use lictor_core::id::CallId;
 use lictor_core::io::{self, Input, Notice, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
@@ -224,6 +224,10 @@ impl World {
     }
 
     fn carry_out(&mut self, host: usize, output: Output) -> CheckOutcome {
+        // A fault that is aimed at the reply can end the call, so record the attribution first.
+        if let Output::Reply { id, completion: Completion { attribution: Some(attribution), .. } } = output {
+            self.calls.attribute(id, attribution);
+        }
         let output = match self.directed {
             None => output,
             Some(_) => match self.intercept(host, output)? {
@@ -238,9 +242,6 @@ impl World {
         }
         match output {
             Output::Reply { id, completion } => {
-                if let Some(attribution) = completion.attribution {
-                    self.calls.attribute(id, attribution);
-                }
                 if let Some(answer) = self.answer_remote_call(id, Answer::Reply(completion.reply)) {
                     self.end_call(id, answer);
                 }

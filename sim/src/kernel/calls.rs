@@ -434,7 +434,7 @@ impl World {
             self.end_call(id, Answer::Reply(reply));
             return;
         }
-        let input = Input::Call { id, call: call.clone(), is_audited: open.attribution.is_some(), is_audited: false };
+        let input = Input::Call { id, call: call.clone(), is_audited: open.attribution.is_some() };
         self.feed(host, input);
     }
 

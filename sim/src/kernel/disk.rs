@@ -25,10 +25,10 @@ mod jobs;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use lictor_core::id::{JobId, WriteSeq};
+use lictor_core::id::WriteSeq;
 use lictor_core::io::{FileName, FileOp, Job, Write};
 use lictor_core::rng::Rng;
 

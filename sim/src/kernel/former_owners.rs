@@ -146,7 +146,7 @@ impl World {
 
     fn gossip_from_owner(&mut self, to: SocketAddr, input: Input) {
         if let Some(inbox) = self.inbox_of_former_owner(to) {
-            inbox.push(input.into());
+            inbox.push(input);
         } else if let Some(host) = self.host_with(to, |host: &Host| host.agent.as_ref().map(|_| host.gossip_address()))
         {
             self.feed(host, input);

@@ -41,7 +41,7 @@ impl World {
         if let Some(inbox) = self.inbox_of_former_owner(to) {
             let input =
                 if is_stream { Input::Stream { from: sender, bytes } } else { Input::Datagram { from: sender, bytes } };
-            return inbox.push(input.into());
+            return inbox.push(input);
         }
         let target = self.host_with(to, |host| host.address_in_pool(is_wan));
         let is_reachable = target.is_some_and(|to| self.hosts[to].agent.is_some() && self.net.is_open(from, to));

@@ -231,7 +231,7 @@ impl World {
                     && let Some(packet) = decode_message(&frame)
                 {
                     self.note(Mark::Delivery, host as u64);
-                    self.feed(host, packet);
+                    self.feed(host, Input::Packet(packet));
                 }
             }
             Parcel::Call { id, call } => self.on_remote_call(datacenter, id, call),

@@ -352,7 +352,7 @@ impl Daemon {
         let request = Request::Join { addresses, wan };
         let handle = self.agent.running.handle();
         let joined = tokio::select! {
-            joined = handle.call(Call::new(request)) => joined,
+            joined = handle.call(Call::new(request)) => joined.reply,
             signal = ending.next_ending() => return Some(interrupted(signal)),
         };
         match joined {
@@ -418,7 +418,7 @@ impl Daemon {
         say("==> Gracefully shutting down agent...");
         let handle = self.agent.running.handle();
         tokio::select! {
-            left = timeout(LEAVE_TIMEOUT, handle.call(Call::new(Request::Leave))) => match left {
+            left = timeout(LEAVE_TIMEOUT, handle.call(Call::new(Request::Leave))) => match left.map(|left| left.reply) {
                 Ok(Ok(_)) => ExitReason::Left,
                 Ok(Err(error)) => ExitReason::StoppedAfterFailedLeave(format!("Error on leave: {error}")),
                 Err(_) => {

@@ -210,7 +210,7 @@ mod tests {
     async fn current_server_samples_its_store_without_requests() {
         let stored = Mutex::new([Index(7), Index(5), Index(9)].into_iter());
         let hooks = Hooks::default().on_current_index(move || stored.lock().unwrap().next());
-        let mut source = IndexSource::new(Backend::new(|call, _| panic!("unexpected call: {call:?}")), hooks);
+        let mut source = IndexSource::new(Backend::new(|call| panic!("unexpected call: {call:?}")), hooks);
         for expected in [7, 7, 9] {
             assert_eq!(source.newest().await, Some(Index(expected)));
         }

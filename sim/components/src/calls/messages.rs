@@ -161,7 +161,7 @@ pub(crate) fn keyring_resends(rng: &mut Rng) -> CheckOutcome {
         replies.push((id, reply));
     }
     // The replies to other calls take no space.
-    cluster.feed(0, Input::Message(envelope(5, 0, forward(100, Call::new(get("k", stale()))))));
+    cluster.feed(0, Input::Packet(envelope(5, 0, forward(100, Call::new(get("k", stale())))).into()));
     cluster.send(0, change.clone());
     for (id, reply) in replies {
         check(cluster, 0, &envelope(5, 0, forward(id, change.clone())), reply.filter(|_| id + 64 > count))?;

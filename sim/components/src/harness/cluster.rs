@@ -464,7 +464,7 @@ impl Cluster {
             let is_due = |agent: &Agent| agent.poll_timeout().is_some_and(|due| due <= self.now);
             let next = self.inputs.pop_front();
             let next = next.or_else(|| {
-                self.agents.iter().find(|(_, agent)| is_due(agent)).map(|(host, _)| (*host, Input::Timeout.into()))
+                self.agents.iter().find(|(_, agent)| is_due(agent)).map(|(host, _)| (*host, Input::Timeout))
             });
             let Some((host, input)) = next else { return };
             self.step(host, [input]);
@@ -584,7 +584,7 @@ impl Cluster {
         };
         if !self.agents.contains_key(&host_at(to)) {
             let ack = self.receive_as_peer(to, wan, &bytes);
-            self.inputs.extend(ack.map(|ack| (host, ack.into())));
+            self.inputs.extend(ack.map(|ack| (host, ack)));
         } else if !wan || self.has_wan_link(host, to) {
             self.enqueue(host_at(to), received(wan, packet));
         }

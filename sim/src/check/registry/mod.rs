@@ -165,7 +165,7 @@ impl Registry {
             fits(reply, effect.as_ref()),
             "registration/finds-objects",
             [],
-            "replied {reply:?} to {operation:?}, but had {before:?}"
+            "replied {reply:?} to {request:?}, but had {before:?}"
         );
         if let (Some(effect), Ok(_)) = (&effect, reply) {
             self.write(effect, true);
@@ -191,7 +191,7 @@ impl Registry {
             wrong.is_none(),
             "registration/matches-model",
             [],
-            "replied {reply:?} to {operation:?}, and {}",
+            "replied {reply:?} to {request:?}, and {}",
             wrong.unwrap_or_default()
         );
         Ok(())

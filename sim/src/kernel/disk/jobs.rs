@@ -91,7 +91,7 @@ impl Disk {
                 part
             };
             let part = bytes.slice(..part as usize);
-            self.apply_if_space(&FileOp::Write { file: file.clone(), offset: *offset, bytes: part }, is_synced);
+            self.apply_if_space(&FileOp::Write { file: file.clone(), offset: *offset, bytes: part }, job.is_synced);
         }
     }
 

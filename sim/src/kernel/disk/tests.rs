@@ -1,5 +1,7 @@
 //! Tests which data on the simulated disk survives crashes, power losses and damage.
 
+use std::collections::BTreeSet;
+
 use lictor_core::id::JobId;
 use lictor_core::io::JobOutcome;
 
