@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::api::acl::Kind as TokenKind;
+use crate::api::acl::{Cursor, Kind as TokenKind};
 use crate::api::catalog::{Meta, ServiceAddress, ServiceDetails, Weights};
 use crate::api::prepared::{self, Failover, Template};
 use crate::api::session::{Behavior, Ttl};
@@ -205,7 +205,7 @@ fn filled<T: Clone + serde::de::DeserializeOwned>() -> Cow<'static, T> {
 /// Returns the rows that the base version lacks or stores in part, each with the first version that has its kind.
 fn later_rows() -> Vec<(Protocol, Row<'static>)> {
     let check = Check { definition: None, ..filled::<Check>().into_owned() };
-    let replica = Replica { cursor: filled().into_owned(), index: Index(3), is_complete: true };
+    let replica = Replica { cursor: filled::<Cursor>().into_owned(), index: Index(3), is_complete: true };
 
     let seconds = Duration::from_secs;
     let key = b"key";
@@ -231,7 +231,7 @@ fn later_rows() -> Vec<(Protocol, Row<'static>)> {
         (Protocol::V10, Row::Auth { changed: Index(1) }),
         (Protocol::V10, Row::AuthMethod { method: filled() }),
         (Protocol::V10, Row::BindingRule { rule: filled() }),
-        (Protocol::V10, Row::HistoryPrefix { prefix: key, settings: *filled(), since: Index(1), gaps }),
+        (Protocol::V10, Row::HistoryPrefix { prefix: key, settings: *filled::<Settings>(), since: Index(1), gaps }),
         (Protocol::V10, Row::HistoryBase { key, event, is_purged: true }),
         (Protocol::V10, Row::HistoryChange { key, event, previous: Some(entry) }),
         (Protocol::V10, Row::ExpiryClock { time: seconds(1), changed: Index(2) }),
