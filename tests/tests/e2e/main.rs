@@ -40,6 +40,7 @@ mod expiry;
 mod first_cluster_page;
 mod fixture_agent;
 mod fixture_cluster;
+mod floor;
 mod formats;
 mod guard;
 #[cfg(target_os = "linux")]

@@ -1,14 +1,12 @@
-//! Tests of paginated listings and `lictor kv export`, including against the previous release.
+//! Tests of paginated listings and `lictor kv export`.
 
+use lictor_tests::Agent;
 use lictor_tests::agent::server_options;
-use lictor_tests::cluster::{client, joining, server_of};
-use lictor_tests::{Agent, require};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
 use super::expiry::dev;
 use super::operator::run;
-use super::releases::{SECOND, unpack};
 
 /// Follows the continuation markers, and returns the names on each page.
 fn pages(agent: &Agent, listing: &str) -> Value {
@@ -98,22 +96,4 @@ fn an_export_reports_only_changes_under_its_prefix() {
         assert!(errors.contains(message) && errors.is_empty() == message.is_empty(), "{key}: {errors}");
         assert_eq!((output.status.code(), output.stdout.ends_with(b"]\n")), (Some(status), status == 0), "{key}");
     }
-}
-
-#[test]
-fn older_server_rejects_ttls_but_still_exports() {
-    let directory = tempfile::tempdir().unwrap();
-    let Some(released) = require("released-binaries", unpack(SECOND)) else { return };
-    let old = Agent::start_build(&released, &server_of(1, "old", directory.path()));
-    let new = Agent::start(&joining(client("new", directory.path()), &old));
-    new.wait_for_leader();
-    new.put("/v1/kv/a", b"1");
-    for agent in [&old, &new] {
-        let (status, _, errors) = run(agent, &["kv", "put", "-ttl=1h", "b", "2"]);
-        assert!(status == 1 && errors.contains("upgrade"), "{errors}");
-        let expected = "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"MQ==\"\n\t}\n]\n";
-        assert_eq!(run(agent, &["kv", "export"]), (0, expected.to_owned(), String::new()));
-    }
-    assert_eq!(new.ask("PUT", "/v1/kv/b?ttl=1h", b"2").status, 503);
-    assert_eq!(new.get("/v1/kv/?keys&limit=1").status, 503);
 }

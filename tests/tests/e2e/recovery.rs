@@ -9,6 +9,8 @@ use std::process::Command;
 use lictor_tests::agent::{Process, Signal, server_options};
 use lictor_tests::{Agent, binary, until};
 
+use super::releases::PROTOCOL;
+
 /// Starts a server that must refuse to run, and returns its output.
 fn refusal(directory: &Path, more: &[&str]) -> String {
     let mut options = server_options(directory);
@@ -22,12 +24,13 @@ fn refusal(directory: &Path, more: &[&str]) -> String {
 fn max_protocol_below_the_active_version_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::on(directory.path());
-    until("the newest protocol is active", || agent.output().contains("is now active").then_some(()));
+    until("the newest protocol is active", || {
+        (agent.get("/v1/agent/self").json()["Stats"]["raft"]["protocol_in_force"] == PROTOCOL).then_some(())
+    });
     agent.end(Signal::KILL);
-    for option in ["-max-protocol=7", "-max-protocol=9"] {
-        let output = refusal(directory.path(), &[option]);
-        assert!(output.contains("already needs protocol 14. Set max_protocol to 14 or higher, or remove"), "{output}");
-    }
+    let output = refusal(directory.path(), &["-max-protocol=14"]);
+    let expected = format!("already needs protocol {PROTOCOL}. Set max_protocol to {PROTOCOL} or higher, or remove");
+    assert!(output.contains(&expected), "{output}");
     Agent::on(directory.path()).wait_for_leader();
 }
 

@@ -4,33 +4,12 @@ use std::process::Command;
 
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining, server_of};
-use lictor_tests::{Agent, binary, require, until};
+use lictor_tests::{Agent, binary, until};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured};
-use super::releases::{FIFTH, FOURTH, unpack};
 
 const WARNING: &str = "x-lictor-warning";
-
-#[test]
-fn service_list_is_filtered_unless_the_server_is_too_old() {
-    for (release, expected) in [(FOURTH, json!({ "consul": [], "web": [] })), (FIFTH, json!({ "web": [] }))] {
-        let directory = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let Some(released) = require("released-binaries", unpack(release)) else { return };
-        let mut options = server_of(1, "server", directory.path());
-        options.push("-max-protocol=11".to_owned());
-        let server = Agent::start_build(&released, &options);
-        let agent = Agent::start(&joining(client("client", directory.path()), &server));
-        agent.wait_for_catalog("");
-        agent.put("/v1/catalog/register", br#"{"Node": "n", "Address": "192.0.2.1", "Service": {"Service": "web"}}"#);
-
-        for more in ["", "&cached"] {
-            let answer = agent.get(&format!("/v1/catalog/services?filter=ServiceName==web{more}"));
-            assert_eq!(answer.json(), expected);
-            assert_eq!(answer.header(WARNING).is_some(), expected.get("consul").is_some(), "{answer:?}");
-        }
-    }
-}
 
 #[test]
 fn empty_query_succeeds_with_a_warning_while_its_failover_datacenter_is_down() {

@@ -22,8 +22,11 @@ pub(super) const THIRD: Release = Release { commit: "2ccb76f", protocol: "10" };
 pub(super) const FOURTH: Release = Release { commit: "19c16d0", protocol: "11" };
 pub(super) const FIFTH: Release = Release { commit: "1a691fb", protocol: "12" };
 pub(super) const SIXTH: Release = Release { commit: "34a9400", protocol: "13" };
-/// The release to which the rollbacks in `docs/guide/upgrading.md` return.
-pub(super) const LATEST: Release = SIXTH;
+/// Release 0.7.0, the only one from which a rolling upgrade works. The rollbacks in `docs/guide/upgrading.md` return to it.
+pub(super) const LATEST: Release = Release { commit: "023cfe0", protocol: "14" };
+
+/// The newest protocol version of the current build.
+pub(super) const PROTOCOL: &str = "15";
 
 /// Unpacks the released binary into the target directory, where all tests share it, and returns its path. The error
 /// explains why the binary is unavailable.

@@ -39,7 +39,7 @@ fn reload(agent: &Agent, directory: &Path, node: &str, config: &Value) -> Answer
 }
 
 /// Runs `lictor validate` on a configuration. Returns whether it is valid, and the command's output.
-fn validate(mut config: Value) -> (bool, String) {
+pub(super) fn validate(mut config: Value) -> (bool, String) {
     let directory = tempfile::tempdir().unwrap();
     config["data_dir"] = json!(directory.path());
     configured(directory.path(), Vec::new(), &config);

@@ -1,5 +1,5 @@
-//! Tests of rolling upgrades from a released build, and of rolling back a partial upgrade, while clients keep working.
-//! If a released binary is missing or cannot run, the tests report that and are skipped.
+//! Tests of a rolling upgrade from the latest release and of its rollback, while clients keep working, and of a restart of
+//! all agents from each earlier release. If a released binary is missing or cannot run, the tests report that and are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,10 +19,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::acl::{ROOT, ask, configured, wait_for_tokens};
-use super::releases::{FIFTH, FIRST, FOURTH, Release, SECOND, SIXTH, THIRD, unpack};
+use super::ready::wait_until_ready;
+use super::releases::{FIFTH, FIRST, FOURTH, LATEST, PROTOCOL, Release, SECOND, SIXTH, THIRD, unpack};
 
-/// The protocol version that is active once all servers have been upgraded.
-const PROTOCOL: &str = "14";
 const GOSSIP_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 /// The names of three servers and two client agents. The agent `stays` remains a member when it is stopped. The agent
 /// `leaves` leaves the pool, which is the default behavior.
@@ -40,10 +39,6 @@ const OWN_ERRORS: [&str; 5] = [
     "connection refused",
     "503 the agent is shutting down",
 ];
-/// The write errors that are allowed while a server restarts, for clients that are connected to a different agent. On a
-/// busy machine, the restarting server may stop before it answers a forwarded write.
-const WRITE_ERRORS: [&str; 1] =
-    ["500 rpc error: lost contact with the leader; a write may or may not have taken place"];
 /// The errors that are allowed for a blocking query while a server restarts, for clients that are connected to a
 /// different agent. A query gets such an error if it is already older than the agent's timeout for finding a leader.
 const WAITING_ERRORS: [&str; 1] = ["500 No cluster leader"];
@@ -82,7 +77,7 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// Returns the options of the agent at position `at`, except for the ports that `restart` adds.
+    /// Returns the options of the agent at position `at`, except for its ports.
     fn options(&self, at: usize) -> Vec<String> {
         let directory = self.directory.path();
         let options =
@@ -107,26 +102,46 @@ impl Cluster {
         options
     }
 
+    /// Returns the options with which the running agent at position `at` gets the same ports again.
+    fn restart_options(&self, at: usize) -> Vec<String> {
+        let agent = &self.agents[at];
+        let mut options = self.options(at);
+        options.push(format!("-http-port={}", agent.address().port()));
+        options.push(format!("-serf-lan-port={}", agent.gossip().port()));
+        if at < SERVERS {
+            let shown = ask(agent, ROOT, "GET", "/v1/agent/self", "").json();
+            let port = shown["Member"]["Tags"]["port"].as_str().expect("a server's port");
+            options.push(format!("-server-port={port}"));
+        }
+        options
+    }
+
     /// Restarts an agent on the same ports with `binary` and the `further` options, and waits until the cluster is
     /// healthy.
     fn restart(&mut self, at: usize, binary: &Path, further: &[&str]) {
         self.restarted.push(at);
         self.step.fetch_add(1, Ordering::SeqCst);
-        let mut options = self.options(at);
-        let agent = self.agents.remove(at);
-        options.push(format!("-http-port={}", agent.address().port()));
-        options.push(format!("-serf-lan-port={}", agent.gossip().port()));
-        if at < SERVERS {
-            let shown = ask(&agent, ROOT, "GET", "/v1/agent/self", "").json();
-            options
-                .push(format!("-server-port={}", shown["Member"]["Tags"]["port"].as_str().expect("a server's port")));
-        }
+        let mut options = self.restart_options(at);
         options.extend(further.iter().map(|option| (*option).to_owned()));
-        agent.end(Signal::TERM);
+        self.agents.remove(at).end(Signal::TERM);
         self.agents.insert(at, Agent::start_build(binary, &options));
         if binary == binary::lictor() {
-            super::ready::wait_until_ready(&self.agents[at]);
+            wait_until_ready(&self.agents[at]);
         }
+        self.wait_until_healthy();
+    }
+
+    /// Stops all agents, starts them with the current build, and waits until the cluster is healthy.
+    fn restart_all(&mut self) {
+        let options: Vec<_> = (0..NAMES.len()).map(|at| self.restart_options(at)).collect();
+        self.restarted.extend(0..NAMES.len());
+        // The client agents stop first, so that `leaves` still finds the servers.
+        while let Some(agent) = self.agents.pop() {
+            agent.end(Signal::TERM);
+        }
+
+        self.agents = options.iter().map(|options| Agent::start(options)).collect();
+        self.agents.iter().for_each(wait_until_ready);
         self.wait_until_healthy();
     }
 
@@ -169,6 +184,16 @@ impl Cluster {
         }
     }
 
+    /// Waits until all agents report the same log ID, and asserts that no agent has refused another.
+    fn wait_for_log_id(&self) {
+        until("all agents have the same log ID", || {
+            let stats = |agent| ask(agent, ROOT, "GET", "/v1/agent/self", "").json()["Stats"]["cluster"].take();
+            let all: Vec<_> = self.agents.iter().map(stats).collect();
+            assert!(all.iter().all(|stats| stats["refusal_1"].is_null()), "{all:?}");
+            (all[0]["log_id"].as_str()?.len() == 16 && all.iter().all(|stats| *stats == all[0])).then_some(())
+        });
+    }
+
     /// Runs `lictor members -versions` against an upgraded agent. Returns each member's protocol version by name, and
     /// the text below the table.
     fn versions(&self, at: usize) -> (BTreeMap<String, String>, String) {
@@ -179,16 +204,15 @@ impl Cluster {
         let (table, below) = printed.split_once("\n\n").unwrap_or((&printed, ""));
         let rows = table.lines().skip(1).map(|line| {
             let cells: Vec<_> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
-            let [name, build, protocol, "2"] = cells[..] else { panic!("{printed}") };
-            assert_eq!(build == "0.1.0 or earlier", protocol == FIRST.protocol, "{printed}");
+            let [name, _build, protocol, "2"] = cells[..] else { panic!("{printed}") };
             (name.to_owned(), protocol.to_owned())
         });
         (rows.collect(), below.trim_end().to_owned())
     }
 
-    /// Asserts that `lictor members -versions` names the servers that still run `release`. Only `s0` and `stays` must
-    /// have been upgraded.
-    fn assert_activation_is_blocked(&self, release: Release) {
+    /// Asserts that `lictor members -versions` names the servers that still run the latest release. Only `s0` and `stays`
+    /// must have been upgraded.
+    fn assert_activation_is_blocked(&self) {
         // The version of the restarted client agent arrives by gossip.
         let (protocols, below) = until("a server shows the new version of a client agent", || {
             Some(self.versions(0)).filter(|(protocols, _)| protocols.get(NAMES[STAYS]).is_some_and(|it| it == PROTOCOL))
@@ -196,7 +220,7 @@ impl Cluster {
         let upgraded: Vec<_> =
             protocols.iter().filter(|(_, protocol)| *protocol == PROTOCOL).map(|(name, _)| name.as_str()).collect();
         assert_eq!((upgraded, protocols.len()), (vec!["s0", "stays"], NAMES.len()));
-        let old = release.protocol;
+        let old = LATEST.protocol;
         assert_eq!(
             below,
             format!(
@@ -239,9 +263,7 @@ impl Cluster {
         assert!(stores[0].len() > 20, "{:?}", stores[0].keys());
         for (name, store) in NAMES.iter().zip(&stores) {
             for (page, content) in store {
-                let (mut content, mut first) = (content.clone(), stores[0].get(page).cloned().unwrap_or_default());
-                drop_later_fields(&mut content.1, &mut first.1);
-                assert_eq!(content, first, "{page} of {name} is not as that of {}", NAMES[0]);
+                assert_eq!(Some(content), stores[0].get(page), "{page} of {name} is not as that of {}", NAMES[0]);
             }
             assert_eq!(store.len(), stores[0].len());
         }
@@ -268,7 +290,7 @@ impl Cluster {
 }
 
 /// Returns the contents of all files below a directory. Skips the lock file, because it contains a process ID.
-fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -280,42 +302,6 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         }
     }
     files
-}
-
-/// Makes responses from two builds comparable, by removing the fields that were added after the released build. A field
-/// is kept if both responses have it.
-fn drop_later_fields(one: &mut Value, other: &mut Value) {
-    const LATER: [&str; 12] = [
-        "Connect",
-        "IgnoreCheckIDs",
-        "MinQuorum",
-        "NodeChecks",
-        "NodeMeta",
-        "ProtocolVersion",
-        "RemoveEmptyTags",
-        "Segment",
-        "ServiceChecks",
-        "ServiceMeta",
-        "ServiceTags",
-        "Type",
-    ];
-    match (one, other) {
-        (Value::Array(one), Value::Array(other)) => {
-            one.iter_mut().zip(other).for_each(|(one, other)| drop_later_fields(one, other));
-        }
-        (Value::Object(one), Value::Object(other)) => {
-            for name in LATER {
-                if one.contains_key(name) != other.contains_key(name) {
-                    one.remove(name);
-                    other.remove(name);
-                }
-            }
-            for (name, one) in one {
-                other.get_mut(name).into_iter().for_each(|other| drop_later_fields(one, other));
-            }
-        }
-        _ => {}
-    }
 }
 
 /// Reads all of a server's data. Returns the index and the body of each response, by URL.
@@ -383,7 +369,7 @@ fn write_all_kinds(agent: &Agent, name: &str) {
         json!({ "Node": node, "Address": "192.0.2.2", "NodeMeta": { "a": "b" }, "Service": { "Service": "gone" } });
     write("/v1/catalog/register", &other);
     write("/v1/catalog/deregister", &json!({ "Node": node, "ServiceID": "gone" }));
-    // The outcome of these registrations depends on the build, but must be the same on all servers.
+    // The outcome of these registrations depends on the active protocol, but must be the same on all servers.
     let lost = json!({ "Node": node, "Address": "192.0.2.3", "Check": { "Name": "lost", "ServiceID": "nowhere" } });
     let same =
         json!({ "Node": node, "Address": "192.0.2.4", "SkipNodeUpdate": true, "Service": { "Service": "same" } });
@@ -416,6 +402,26 @@ fn write_all_kinds(agent: &Agent, name: &str) {
 
     let service = json!({ "Name": "own", "ID": format!("own-{name}"), "Check": { "TTL": "1h", "Status": "passing" } });
     write("/v1/agent/service/register", &service);
+}
+
+/// Reads the data that `write_all_kinds` has written under the name `old`. Keeps only the fields that all releases report.
+fn stored_data(agent: &Agent) -> Vec<BTreeSet<String>> {
+    let listings: [(&str, &[&str]); 5] = [
+        ("/v1/kv/kinds/?recurse&consistent", &["Key", "Value", "Flags", "LockIndex", "CreateIndex", "ModifyIndex"]),
+        ("/v1/catalog/service/old?consistent", &["Node", "Address", "ServiceID", "ServicePort", "ServiceTags"]),
+        ("/v1/session/list?consistent", &["ID", "Node", "Behavior", "CreateIndex"]),
+        ("/v1/query?consistent", &["ID", "Name"]),
+        ("/v1/acl/list?consistent", &["ID", "Name", "Rules"]),
+    ];
+    let read = |(target, fields): (&str, &[&str])| {
+        let answer = ask(agent, ROOT, "GET", target, "");
+        assert_eq!(answer.status, 200, "{target}: {answer:?}");
+        let select = |item: &Value| fields.iter().map(|field| item[*field].clone()).collect::<Value>().to_string();
+        let items: BTreeSet<_> = answer.json().as_array().expect("a list").iter().map(select).collect();
+        assert!(!items.is_empty(), "{target} is empty");
+        items
+    };
+    listings.into_iter().map(read).collect()
 }
 
 /// A held lock, with the clients that renew it and compete for it.
@@ -563,7 +569,8 @@ impl Work {
             }
             clients.push(client);
         }
-        clients.iter().for_each(|client| cluster.assert_explained(client, &WRITE_ERRORS));
+        // The restart of another agent must fail no write.
+        clients.iter().for_each(|client| cluster.assert_explained(client, &[]));
         cluster.assert_equal_stores();
     }
 }
@@ -582,109 +589,91 @@ fn assert_all_there(agent: &Agent, folder: &str, acknowledged: &[u64]) {
 }
 
 #[test]
-fn first_release_is_upgraded_under_load() {
-    upgrade(FIRST, 1);
-}
-
-#[test]
-fn second_release_is_upgraded_under_load() {
-    upgrade(SECOND, 21);
-}
-
-#[test]
-fn third_release_is_upgraded_under_load() {
-    upgrade(THIRD, 41);
-}
-
-#[test]
-fn fourth_release_is_upgraded_under_load() {
-    upgrade(FOURTH, 61);
-}
-
-#[test]
-fn fifth_release_is_upgraded_under_load() {
-    upgrade(FIFTH, 81);
-}
-
-#[test]
-fn sixth_release_is_upgraded_under_load() {
-    upgrade(SIXTH, 101);
-}
-
-#[test]
-fn partial_upgrade_of_first_release_is_rolled_back_under_load() {
-    upgrade_partially_and_roll_back(FIRST, 11);
-}
-
-#[test]
-fn partial_upgrade_of_second_release_is_rolled_back_under_load() {
-    upgrade_partially_and_roll_back(SECOND, 31);
-}
-
-#[test]
-fn partial_upgrade_of_third_release_is_rolled_back_under_load() {
-    upgrade_partially_and_roll_back(THIRD, 51);
-}
-
-#[test]
-fn partial_upgrade_of_fourth_release_is_rolled_back_under_load() {
-    upgrade_partially_and_roll_back(FOURTH, 71);
-}
-
-#[test]
-fn partial_upgrade_of_fifth_release_is_rolled_back_under_load() {
-    upgrade_partially_and_roll_back(FIFTH, 91);
-}
-
-#[test]
-fn partial_upgrade_of_sixth_release_is_rolled_back_under_load() {
-    upgrade_partially_and_roll_back(SIXTH, 111);
-}
-
-fn upgrade(release: Release, first_address: u8) {
-    let Some(mut cluster) = Cluster::start(release, first_address) else { return };
+fn latest_release_is_upgraded_under_load() {
+    let Some(mut cluster) = Cluster::start(LATEST, 121) else { return };
     let mut work = Work::start(&cluster);
     for at in [0, STAYS] {
         cluster.restart(at, binary::lictor(), &[]);
     }
     work.compare(&cluster);
-    // A release with the current protocol version neither delays an activation nor prevents a downgrade.
-    let has_older_protocol = release.protocol != PROTOCOL;
-    if has_older_protocol {
-        cluster.assert_activation_is_blocked(release);
-    }
+    cluster.assert_activation_is_blocked();
+
     for at in [1, LEAVES, 2] {
         cluster.restart(at, binary::lictor(), &[]);
     }
     cluster.wait_for_protocol(PROTOCOL);
-    until("all agents have the same log ID", || {
-        let stats = |agent| ask(agent, ROOT, "GET", "/v1/agent/self", "").json()["Stats"]["cluster"].take();
-        let all: Vec<_> = cluster.agents.iter().map(stats).collect();
-        assert!(all.iter().all(|stats| stats["refusal_1"].is_null()), "{all:?}");
-        (all[0]["log_id"].as_str()?.len() == 16 && all.iter().all(|stats| *stats == all[0])).then_some(())
-    });
+    cluster.wait_for_log_id();
     // A client agent learns the servers' versions by gossip, which can be slower than the activation.
     let all_upgraded = (NAMES.map(|name| (name.to_owned(), PROTOCOL.to_owned())).into(), String::new());
     until("a client agent shows the new versions", || (cluster.versions(LEAVES) == all_upgraded).then_some(()));
     work.finish(&cluster);
-    if has_older_protocol {
-        cluster.assert_downgrade_is_refused();
-    }
+    cluster.assert_downgrade_is_refused();
 }
 
-fn upgrade_partially_and_roll_back(release: Release, first_address: u8) {
-    let Some(mut cluster) = Cluster::start(release, first_address) else { return };
+#[test]
+fn postponed_upgrade_is_rolled_back_under_load() {
+    let Some(mut cluster) = Cluster::start(LATEST, 131) else { return };
     let mut work = Work::start(&cluster);
     for at in [LEAVES, 2, STAYS, 1] {
         cluster.restart(at, binary::lictor(), &[]);
     }
     work.compare(&cluster);
     // Limiting the protocol version of one server is enough to keep a rollback possible.
-    cluster.restart(0, binary::lictor(), &[&format!("-max-protocol={}", release.protocol)]);
-    cluster.wait_for_protocol(release.protocol);
+    cluster.restart(0, binary::lictor(), &[&format!("-max-protocol={}", LATEST.protocol)]);
+    cluster.wait_for_protocol(LATEST.protocol);
+
     let released = cluster.released.clone();
     for at in [2, LEAVES, 0, STAYS, 1] {
         cluster.restart(at, &released, &[]);
     }
     work.finish(&cluster);
+}
+
+#[test]
+fn first_release_is_upgraded_by_a_full_restart() {
+    upgrade_by_full_restart(FIRST, 11);
+}
+
+#[test]
+fn second_release_is_upgraded_by_a_full_restart() {
+    upgrade_by_full_restart(SECOND, 21);
+}
+
+#[test]
+fn third_release_is_upgraded_by_a_full_restart() {
+    upgrade_by_full_restart(THIRD, 31);
+}
+
+#[test]
+fn fourth_release_is_upgraded_by_a_full_restart() {
+    upgrade_by_full_restart(FOURTH, 41);
+}
+
+#[test]
+fn fifth_release_is_upgraded_by_a_full_restart() {
+    upgrade_by_full_restart(FIFTH, 51);
+}
+
+#[test]
+fn sixth_release_is_upgraded_by_a_full_restart() {
+    upgrade_by_full_restart(SIXTH, 61);
+}
+
+fn upgrade_by_full_restart(release: Release, first_address: u8) {
+    let Some(mut cluster) = Cluster::start(release, first_address) else { return };
+    write_all_kinds(&cluster.agents[STAYS], "old");
+    let before = stored_data(&cluster.agents[0]);
+
+    cluster.restart_all();
+    cluster.wait_for_protocol(PROTOCOL);
+    cluster.wait_for_log_id();
+    assert_eq!(stored_data(&cluster.agents[STAYS]), before);
+    until("the client agent's saved service is healthy", || {
+        let instances = ask(&cluster.agents[0], ROOT, "GET", "/v1/health/service/own?passing", "");
+        instances.text().contains("own-old").then_some(())
+    });
+
+    write_all_kinds(&cluster.agents[STAYS], "new");
+    cluster.assert_equal_stores();
+    cluster.assert_downgrade_is_refused();
 }

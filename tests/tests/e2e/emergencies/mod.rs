@@ -12,7 +12,7 @@ use lictor_tests::{binary, require, require_program};
 use self::machine::Machine;
 use self::site::{CLIENT, PRIMARY, SECONDARY, SERVERS, Site};
 use super::page::{Step, procedure};
-use super::releases::{FIFTH, LATEST, unpack};
+use super::releases::{FIFTH, LATEST, PROTOCOL, unpack};
 
 /// Returns the `console` blocks below a heading of a guide. Panics if the test would not run all of them.
 fn blocks<const COUNT: usize>(guide: &str, heading: &str) -> [Vec<Step>; COUNT] {
@@ -21,11 +21,11 @@ fn blocks<const COUNT: usize>(guide: &str, heading: &str) -> [Vec<Step>; COUNT] 
     blocks.unwrap_or_else(|found: Vec<_>| panic!("{heading} has {} blocks instead of {COUNT}", found.len()))
 }
 
-/// Waits until every server reports an active protocol version that satisfies `is_expected`.
-fn wait_for_protocol(site: &Site, is_expected: impl Fn(&str) -> bool) {
+/// Waits until every server reports `version` as the active protocol version.
+fn wait_for_protocol(site: &Site, version: &str) {
     for server in site.datacenters.iter().flat_map(|datacenter| &datacenter.machines[SERVERS]) {
         server.wait_for("GET", "/v1/agent/self", "", |answer| {
-            answer.json()["Stats"]["raft"]["protocol_in_force"].as_str().is_some_and(&is_expected)
+            answer.json()["Stats"]["raft"]["protocol_in_force"] == version
         });
     }
 }
@@ -67,7 +67,7 @@ fn forget_bootstrap(site: &mut Site, replace_log: &[Step]) {
 #[test]
 fn upgrade_is_rolled_back_before_and_after_the_activation() {
     let Some(old) = require("released-binaries", unpack(LATEST)) else { return };
-    let [prepare] = blocks("upgrading.md", "# Upgrading");
+    let [check_versions, prepare] = blocks("upgrading.md", "# Upgrading");
     let [postpone, check_postponed] = blocks("upgrading.md", "### Postponing the activation");
     let [restart] = blocks("upgrading.md", "### Before the activation");
     let [stop, replace_log, start] = blocks("upgrading.md", "### After the activation");
@@ -86,9 +86,10 @@ fn upgrade_is_rolled_back_before_and_after_the_activation() {
 
     // The activation also shows that the first rollback has left no `max_protocol` behind.
     site.values.push(("blue", "green".to_owned()));
+    site.follow(PRIMARY, &check_versions);
     site.follow(PRIMARY, &prepare);
     site.upgrade(new);
-    wait_for_protocol(&site, |version| version.parse::<u8>().ok() > LATEST.protocol.parse().ok());
+    wait_for_protocol(&site, PROTOCOL);
     set_colors(&mut site, "red");
     for datacenter in [PRIMARY, SECONDARY] {
         site.follow(datacenter, &stop);
@@ -100,7 +101,7 @@ fn upgrade_is_rolled_back_before_and_after_the_activation() {
         site.follow(datacenter, &replace_log);
         site.follow(datacenter, &start);
     }
-    wait_for_protocol(&site, |version| version == LATEST.protocol);
+    wait_for_protocol(&site, LATEST.protocol);
     site.assert_serves("green");
     site.assert_emptied_servers_are_refused();
 }
@@ -164,12 +165,14 @@ fn lock_that_the_fifth_release_orphaned_is_found_and_ended() {
     if !["curl", "jq"].into_iter().all(require_program) {
         return;
     }
+    let [restart_all] = blocks("upgrading.md", "## From a release before 0.7.0");
     let [end_lock] = blocks("locks.md", "## Orphaned locks");
     let new = binary::lictor();
     let mut site = Site::start(&old, 1);
     // The fault of 0.5.0 is a race.
     let session = (0..10).find_map(|_| replace_lock_holder(&mut site)).expect("0.5.0 orphans a lock");
-    site.upgrade(new);
+    site.install(PRIMARY, new);
+    site.follow(PRIMARY, &restart_all);
     site.client(PRIMARY).wait_for("PUT", "/v1/session/create", r#"{"Name": "expiring", "TTL": "1h"}"#, |_| true);
     site.values.push(("122fcf61-625e-43c0-b917-1fe030229657", session));
     site.follow(PRIMARY, &end_lock);
