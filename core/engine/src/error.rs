@@ -394,8 +394,7 @@ pub enum CommitFailure {
         /// The size of the stored data in bytes, including uncommitted writes.
         stored: u64,
     },
-    /// The snapshot to restore does not fit into the quota for stored data. Before protocol 13, it may instead not fit
-    /// into memory beside the current data.
+    /// The snapshot to restore does not fit into the quota for stored data.
     #[error(
         "storage quota exceeded: the snapshot was not restored, because it does not fit into the quota of {quota} bytes, \
          or into memory beside the current data; give the servers more memory, raise limits.storage_quota_bytes, or \

@@ -364,6 +364,7 @@ mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
     use lictor_core::id::{CallId, PeerId};
+    use lictor_core::protocol::Protocol;
     use lictor_core::rpc::Body;
     use lictor_core::wire;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -39,25 +39,15 @@ impl Scaling {
         }
     }
 
-    /// Divides the servers into those with and without `bootstrap_expect`.
-    fn founders(&self, servers: usize) -> Founders {
-        let (mut passive, mut expecting): (Vec<usize>, Vec<usize>) =
-            (0..servers).partition(|host| self.passive.get(*host) == Some(&true));
+    /// Returns the servers without `bootstrap_expect`.
+    fn passive_servers(&self, servers: usize) -> Vec<usize> {
+        let mut passive: Vec<usize> = (0..servers).filter(|host| self.passive.get(*host) == Some(&true)).collect();
         // Only a server with a value can propose a cluster.
-        if expecting.is_empty() {
-            expecting.extend(passive.pop());
+        if passive.len() == servers {
+            passive.pop();
         }
-        Founders { passive, expecting }
+        passive
     }
-}
-
-/// The hosts of the servers that found the cluster, in ascending order.
-#[derive(Debug)]
-struct Founders {
-    /// The servers without `bootstrap_expect`.
-    passive: Vec<usize>,
-    /// The servers with `bootstrap_expect`.
-    expecting: Vec<usize>,
 }
 
 /// Adds this workload to every other generated plan, and to each plan that `needs_timeout`.
@@ -118,15 +108,13 @@ impl Workload for Scaling {
             return Ok(());
         }
 
-        let founders = self.founders(world.plan.servers());
-        for host in &founders.passive {
+        let passive = self.passive_servers(world.plan.servers());
+        for host in &passive {
             world.hosts[*host].config.gossip.bootstrap_expect = 0;
         }
 
         let after = Duration::from_millis(CORRECTED_MS.min(world.plan.fault_ms));
-        world.schedule(after, "the operator checks the bootstrap", move |world| {
-            correct_bootstrap(world, &founders.passive)
-        });
+        world.schedule(after, "the operator checks the bootstrap", move |world| correct_bootstrap(world, &passive));
         Ok(())
     }
 }

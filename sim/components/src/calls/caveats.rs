@@ -3,8 +3,8 @@
 use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, cached, prepared};
 use lictor_core::rng::Rng;
 
-use crate::harness::cluster::{Cluster, Shape};
 use crate::harness::CheckOutcome;
+use crate::harness::cluster::{Cluster, Shape};
 
 fn ask(cluster: &mut Cluster, host: usize, call: Call) -> Result<(Reply, Option<Box<Response>>), String> {
     let id = cluster.send(host, call);

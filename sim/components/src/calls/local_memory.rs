@@ -7,8 +7,8 @@ use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 
 use super::quota::configure;
-use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::CheckOutcome;
+use crate::harness::cluster::{Cluster, Shape, millis};
 
 const CLIENT: usize = 1;
 

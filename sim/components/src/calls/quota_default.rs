@@ -14,9 +14,9 @@ use lictor_core::store::{Command, Store, kv as stored};
 use lictor_core::time::Duration;
 
 use super::quota::{QUOTA, conditions, configure, is_refused};
+use crate::harness::CheckOutcome;
 use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::{bytes, put};
-use crate::harness::CheckOutcome;
 
 /// The memory limit whose default quota is [`QUOTA`].
 const SMALL: Option<u64> = Some(16 * QUOTA);

@@ -1,7 +1,7 @@
 //! *Ephemeral* agents: client agents with `advertise_reconnect_timeout`, which are removed soon after they fail.
 //!
 //! The leader confirms the failure and deregisters the node (`leadership/ephemeral_nodes.rs`). It then prunes the member
-//! like `force-leave -prune`, which agents of earlier releases understand too. An agent that has missed this broadcast
+//! like `force-leave -prune`. An agent that has missed this broadcast
 //! drops the member by itself a little later, without any effect on the catalog.
 //!
 //! A pruned agent that is alive still knows the servers, so its probes and reconnects bring it back.

@@ -4,8 +4,8 @@
 //! datacenter that may store the token. If the token is not there, the request goes on to the primary datacenter:
 //!
 //! - If the secondary datacenter is the caller's own, its leader forwards the request to the primary datacenter.
-//! - If the caller named the secondary datacenter with `?dc=`, that datacenter answers [`Error::NoPathToDatacenter`],
-//!   as earlier releases do. The caller's server then queries the primary datacenter, so that no call is forwarded
+//! - If the caller named the secondary datacenter with `?dc=`, that datacenter answers [`Error::NoPathToDatacenter`].
+//!   The caller's server then queries the primary datacenter, so that no call is forwarded
 //!   between datacenters twice.
 
 use std::sync::Arc;

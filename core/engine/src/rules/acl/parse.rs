@@ -44,7 +44,7 @@ impl Syntax {
     /// - Rules for the same name are also merged within a block or list.
     pub const POLICY_LAST_WINS: Self = Self(3);
 
-    /// Returns the syntax version for a new policy's rules. Prefers the older version, which older agents can read.
+    /// Returns the syntax version for a new policy's rules. Prefers the older version, as in stored policies.
     /// Uses the newer version only if the older one would change the meaning of the rules.
     #[must_use]
     pub fn for_policy(rules: &str) -> Self {
@@ -56,9 +56,8 @@ impl Syntax {
         if differs { Self::POLICY_LAST_WINS } else { Self::POLICY }
     }
 
-    /// Returns whether `rules` contains `command` rules when parsed in this syntax version. Such rules require
-    /// protocol 10.
-    pub(crate) fn has_command_rules(self, rules: &str) -> bool {
+    /// Returns whether `rules` contains `command` rules when parsed in this syntax version.
+    fn has_command_rules(self, rules: &str) -> bool {
         tree_of(rules, self)
             .is_ok_and(|tree| meaningful(tree, self).0.iter().any(|(name, _)| kind_of(name) == COMMAND.name))
     }

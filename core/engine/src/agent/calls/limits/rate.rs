@@ -2,7 +2,7 @@
 //!
 //! A call takes one token from the bucket when it is admitted, regardless of how long it blocks or how often it is
 //! retried. Internal calls are exempt, because they keep the cluster running. Forwarded calls carry no "internal" flag,
-//! so a server recognizes internal calls by their content. This also works for calls from agents of earlier releases.
+//! so a server recognizes internal calls by their content.
 //!
 //! The further reads of an admitted change stream, copy or cache entry queue for a separate bucket of the same size.
 //! They slow down instead of failing, and leave the tokens of other calls alone.

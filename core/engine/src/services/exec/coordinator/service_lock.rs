@@ -1,8 +1,9 @@
 //! The locks that keep two health-gated rollouts of one service apart.
 //!
 //! The job's session acquires the locks before the job is written, and the end of the session deletes them. All
-//! rollouts of a service share one key. Servers of release 0.3.0 grant that key only through a `key` rule, so a job
-//! whose keys have another prefix first locks a key under that prefix, and then tolerates a denial of the shared key.
+//! rollouts of a service share one key. A token's `deny` rule, such as one for the empty prefix, can refuse that
+//! key. A job whose keys have another prefix therefore first locks a key under that prefix, and then tolerates a denial
+//! of the shared key.
 
 use bytes::Bytes;
 
