@@ -5,10 +5,9 @@ use lictor_core::api::changes::{Batch, EventKind, Position, Request, ResetReason
 use lictor_core::api::{Consistency, Error, Reply, Response, kv};
 use lictor_core::config::Acl;
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
-use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::quiet::{client, servers_with, three_servers};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 pub(crate) fn stream(consistency: Consistency, position: Option<Position>) -> Request {

@@ -13,7 +13,6 @@ pub(crate) mod validity;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use lictor_core::api::catalog::{self, THIS_AGENT};
 use lictor_core::api::kv::{self, PutMode};

@@ -15,7 +15,6 @@ use crate::check::names::queries;
 use crate::check::window::{Window, unwrapped};
 use crate::kernel::{Ask, World};
 use crate::require;
-use crate::tally::exempts;
 use crate::workload::client::{Step, Turn};
 
 /// The next call of a lookup, or `None` if the lookup is complete.

@@ -8,7 +8,6 @@ use lictor_core::api::{Error, ReadOptions, Response, kv};
 use lictor_core::exec::JobEvent;
 use lictor_core::exec::layout::{Announcement, EVENT, JobPath, Malformed, Spec, named_prefix};
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 
 use super::*;
 use crate::support::{ClusterExt as _, DONE};

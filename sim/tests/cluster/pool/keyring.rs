@@ -5,20 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lictor_core::api::keyring::{Request, Ring};
-use lictor_core::api::{Call, Consistency, Response, agent};
+use lictor_core::api::{Consistency, Response, agent};
 use lictor_core::config::Config;
 use lictor_core::gossip::message::{Message, PushPull, Record};
 use lictor_core::gossip::packet::{self, Malformed};
 use lictor_core::gossip::{Name, Profile, State, Status, Tags};
-use lictor_core::id::{CallId, Incarnation, LamportTime, Term};
+use lictor_core::id::{CallId, Incarnation, LamportTime};
 use lictor_core::io::{Input, Notice, PoolEvent};
 use lictor_core::keyring::{LOCAL, REMOTE, parse_key};
-use lictor_core::protocol::Protocol;
-use lictor_core::rpc::{Body, Envelope, Forward};
+use lictor_core::rpc::Body;
 use lictor_core::time::Duration;
-use lictor_core::wire::cluster_tag;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, gossip_address, peer_id, server};
+use lictor_sim::cluster::{gossip_address, peer_id, server};
 use lictor_tests::sweep;
 
 use crate::quiet::{client, expecting_server, three_servers};

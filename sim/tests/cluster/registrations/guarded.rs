@@ -5,7 +5,6 @@ use lictor_core::acl::Enforced;
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::config::{Acl, Config, DefaultPolicy};
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::initial_servers;
 

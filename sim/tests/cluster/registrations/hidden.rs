@@ -1,7 +1,6 @@
 //! Tests the warning about leftover services that an agent's token cannot read.
 
 use lictor_core::api::catalog::{Deregistration, Request};
-use lictor_core::protocol::Protocol;
 use lictor_core::status::{Kind, Level};
 use lictor_sim::Cluster;
 use lictor_sim::cluster::peer_id;

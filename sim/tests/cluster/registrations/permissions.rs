@@ -4,7 +4,6 @@ use lictor_core::api::agent::{CheckDefinition, LaterKinds, Reloadable, Request, 
 use lictor_core::api::{Error, Reply, Response};
 use lictor_core::config::ApiScripts;
 use lictor_core::io::Notice;
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::guarded::{ME, ROOT, checked, register, start_client, start_cluster};

@@ -2,7 +2,6 @@
 
 use lictor_core::api::agent::{CheckDefinition, Request};
 use lictor_core::gossip::Status;
-use lictor_core::protocol::Protocol;
 use lictor_core::rpc::Body;
 use lictor_sim::Cluster;
 

@@ -4,7 +4,6 @@ use lictor_core::api::acl;
 use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
 use lictor_core::api::catalog::{self, Check, Node, Registration, Service};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster, start_with_servers};

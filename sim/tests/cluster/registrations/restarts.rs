@@ -3,7 +3,6 @@
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID};
 use lictor_core::io::{CheckResult, Input};
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::guarded::{ME, NODE, client_config, register, start_cluster};

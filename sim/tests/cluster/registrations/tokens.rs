@@ -4,7 +4,6 @@ use lictor_core::api::acl::{self, AgentToken};
 use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
 use lictor_core::config::Config;
-use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 

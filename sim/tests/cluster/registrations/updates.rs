@@ -4,7 +4,6 @@ use lictor_core::api::agent::{Definitions, Request, ServiceDefinition};
 use lictor_core::api::catalog::Service;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
 use lictor_core::api::{Call, Error, ReadOptions, Reply, ServiceUpdate, acl};
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster};

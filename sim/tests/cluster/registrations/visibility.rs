@@ -2,7 +2,6 @@
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
-use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 

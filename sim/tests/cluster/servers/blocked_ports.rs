@@ -3,13 +3,12 @@
 use lictor_core::api::session::{self, NewSession, Ttl};
 use lictor_core::api::{Response, operator};
 use lictor_core::identity::NotReady;
-use lictor_core::protocol::Protocol;
 use lictor_core::status::{Kind, Level};
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, gossip_address, initial_servers, peer_id};
 use lictor_tests::sweep;
 
-use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::quiet::{client, expecting_server, three_servers};
 use crate::support::{ClusterExt as _, SECOND, run_inspected, warnings};
 
 const HEALTHY: u64 = 6;

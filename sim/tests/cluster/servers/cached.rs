@@ -6,7 +6,6 @@ use lictor_core::api::rate_limit::Rate;
 use lictor_core::api::{Error, ReadOptions, Reply, Response};
 use lictor_core::config::DownPolicy;
 use lictor_core::dns::{self, Caching, Kind, Lookup, Question};
-use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_tests::sweep;
@@ -33,7 +32,7 @@ fn with_db(seed: u64, when_down: DownPolicy) -> Cluster {
 
 /// Returns the cluster of [`with_db`] for a test that isolates the client agent, where one server is enough.
 fn with_db_for_outage(seed: u64) -> Cluster {
-    add_db(guarded_servers(sweep(1, 3), Protocol::NEWEST, seed, DownPolicy::ExtendCache))
+    add_db(guarded_servers(sweep(1, 3), seed, DownPolicy::ExtendCache))
 }
 
 fn add_db(mut cluster: Cluster) -> Cluster {

@@ -3,11 +3,10 @@
 use lictor_core::api::{Consistency, Error, ReadOptions, Response, kv};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_core::rpc::Body;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, client, peer_id};
+use lictor_sim::cluster::{address, peer_id};
 use lictor_tests::sweep;
 
 use super::client_agents::{ME, with_client};

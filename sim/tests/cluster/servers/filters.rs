@@ -4,7 +4,6 @@ use lictor_core::api::filter::Criteria;
 use lictor_core::api::{Consistency, ReadOptions, Reply, Request, Response, cached, catalog, health, refined};
 use lictor_core::config::DownPolicy;
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::guarded::{CLIENT, READ_ALL, ROOT, blocking, guarded, health_of, instance, nodes_in, register, set_token};

@@ -8,7 +8,6 @@ use lictor_core::api::prepared::{self, Query};
 use lictor_core::api::{ReadOptions, Reply, Response, health};
 use lictor_core::config::{self, DefaultPolicy, DownPolicy};
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 

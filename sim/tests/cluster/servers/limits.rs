@@ -3,16 +3,13 @@
 use lictor_core::api::agent::{self, Reloadable, ServiceDefinition};
 use lictor_core::api::rate_limit::{Rate, RateLimits};
 use lictor_core::api::session::{self, NewSession, Ttl};
-use lictor_core::api::txn::{self, KvOp, Op, Verb};
-use lictor_core::api::{Consistency, Error, ReadOptions, Reply, Response};
-use lictor_core::config::{Config, DownPolicy};
+use lictor_core::api::{Consistency, Error, Reply, Response};
+use lictor_core::config::DownPolicy;
 use lictor_core::error::Busy;
-use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::guarded::{CLIENT, ROOT, guarded};
-use crate::quiet::{client, expecting_server, servers_with, three_servers};
+use crate::quiet::three_servers;
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put};
 
 /// Applies `change` to the rate limits of the agents on `hosts`, and reloads these agents.

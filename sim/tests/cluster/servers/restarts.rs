@@ -3,7 +3,6 @@
 use lictor_core::api::Consistency;
 use lictor_core::config::DownPolicy;
 use lictor_core::io::Input;
-use lictor_core::protocol::Protocol;
 use lictor_sim::cluster::address;
 use lictor_tests::sweep;
 

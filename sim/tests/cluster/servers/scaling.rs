@@ -2,9 +2,7 @@
 
 use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::operator::Autopilot;
-use lictor_core::config::Config;
 use lictor_core::gossip::Status;
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 use lictor_tests::sweep;
 

@@ -2,10 +2,8 @@
 //! version. `floor.rs` has the agents that are too old.
 
 use bytes::Bytes;
-use lictor_core::api::catalog::Meta;
-use lictor_core::api::prepared::{Query, Request, Service};
+use lictor_core::api::Error;
 use lictor_core::api::snapshot::{self, Step};
-use lictor_core::api::{Error, ReadOptions, Response};
 use lictor_core::config::Config;
 use lictor_core::io::ServerEvent;
 use lictor_core::protocol::Protocol;

@@ -12,7 +12,6 @@ use lictor_core::api::acl::{Token, TokenSpec};
 use lictor_core::api::rate_limit::Rate;
 use lictor_core::config::Config;
 use lictor_core::id::CallId;
-use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_tests::sweep;

@@ -4,7 +4,6 @@ use lictor_core::api::acl::{NewToken, Request as Acl};
 use lictor_core::api::changes::{EventKind, ResetReason};
 use lictor_core::api::{Consistency, Error};
 use lictor_core::config::{self, DefaultPolicy};
-use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::joined_datacenters;

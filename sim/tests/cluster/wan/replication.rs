@@ -3,16 +3,13 @@
 use lictor_core::api::acl::{Change, Policy, Replication, Request, RuleSet, TokenSpec};
 use lictor_core::api::{Call, Error, ReadOptions, Response, snapshot};
 use lictor_core::io::ServerEvent;
-use lictor_core::protocol::Protocol;
 use lictor_core::store::Candidate;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::in_datacenter;
 use uuid::Uuid;
 
 use super::joined_datacenters;
 use super::outage::Tokens as _;
 use super::outage::{ROOT, replicating, with_policy};
-use crate::quiet::expecting_server;
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 /// Test helpers that inspect token replication.

@@ -22,7 +22,6 @@ use super::tenant::LOCAL_TIMEOUT;
 use super::tokens::{NARROW, OUTSIDER, narrow_name, secret, short_lived_name, team_token};
 use super::{AccessPlan, DownPolicy};
 use crate::check::access::{Ledger, is_about_agent, is_refusal};
-use crate::check::window::Window;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::tally::exempts;
