@@ -21,6 +21,7 @@ pub(crate) mod expiry;
 pub(crate) mod failover;
 pub(crate) mod fast_paths;
 pub(crate) mod filters;
+pub(crate) mod floor;
 pub(crate) mod gossip;
 pub(crate) mod handovers;
 pub(crate) mod health_checks;
@@ -118,6 +119,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(failover::Failover::default()),
         Box::new(slow_links::SlowLinks::default()),
         Box::new(identity::Identity),
+        Box::new(floor::Floor),
         Box::new(scaling::Scaling::default()),
         Box::new(expiry::Expiry::default()),
         Box::new(paging::Paging),

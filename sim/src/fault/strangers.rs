@@ -4,18 +4,20 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use lictor_core::api::{Call, agent};
+use lictor_core::api::{Call, agent, kv};
 use lictor_core::gossip::Name;
 use lictor_core::gossip::message::Message as Gossip;
 use lictor_core::gossip::packet::{self, Packer};
 use lictor_core::id::{CallId, Incarnation, Index, Round, Term};
 use lictor_core::io::Input;
+use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Entry, Message, MessageKind, Payload};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::wire::cluster_tag;
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
+use crate::check::floor::OLD_AGENT_KEY;
 use crate::kernel::CheckOutcome;
 use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
@@ -27,7 +29,8 @@ fault! {
     /// An attacker without the gossip encryption key sends forged gossip to a host, claiming that all other members
     /// have left. In addition, a real member sends that host three kinds of invalid messages: a request that the host
     /// leave the cluster (an agent accepts this request only through its own API, never from another agent), raft
-    /// messages with terms close to `u64::MAX`, and a log entry that is not a valid command.
+    /// messages with terms close to `u64::MAX`, and a log entry that is not a valid command. The member also
+    /// forwards a write as an agent below the protocol floor would.
     Stranger("stranger", "stranger", Encryption, Supplement) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -64,23 +67,25 @@ impl Fault for Stranger {
             world.feed(to, Input::Datagram { from: SocketAddr::from(NOWHERE), bytes: packer.finish() });
         }
         if let Some(from) = others.first() {
-            for body in nonsense(world, to) {
+            let knows = world.hosts[*from].config.protocol;
+            let invalid = nonsense(world, to).into_iter().map(|body| (body, knows));
+            for (body, knows) in invalid.chain(old_agents_write(world, to)) {
                 let (config, id) = (&world.hosts[*from].config, world.hosts[to].config.id);
                 let (address, cluster) = (config.address, cluster_tag("dc1"));
-                let envelope = Envelope {
-                    from: config.id,
-                    to: id,
-                    address,
-                    cluster,
-                    body,
-                    knows: config.protocol,
-                    reads: config.protocol,
-                };
+                let envelope = Envelope { from: config.id, to: id, address, cluster, body, knows, reads: knows };
                 world.feed(to, Input::Packet(envelope.into()));
             }
         }
         Ok(())
     }
+}
+
+/// Returns a valid write for the agent on `host`, and a protocol below the floor for its sender.
+fn old_agents_write(world: &World, host: usize) -> Option<(Body, Protocol)> {
+    let term = world.agent(host)?.raft().status().term;
+    let put = kv::Request::Put { key: OLD_AGENT_KEY.into(), value: Bytes::new(), flags: 0, mode: kv::PutMode::Set };
+    let forward = Forward { id: CallId(2), origin: 1, term, run: 0, call: Call::new(put) };
+    Some((Body::Forward(forward), Protocol::V13))
 }
 
 /// Returns invalid messages that the agent on `host` must reject.
