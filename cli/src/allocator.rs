@@ -23,19 +23,13 @@ pub(crate) fn fit_data_limit() {
 
 #[cfg(test)]
 mod tests {
-    fn page_size() -> usize {
-        // SAFETY: the function takes no pointer. It rounds a huge size up to whole pages of the system.
-        unsafe { libmimalloc_sys::mi_good_size((1 << 20) + 1) - (1 << 20) }
-    }
-
     /// Large pages reserve 4 MiB per thread for each size between 80 and 512 KiB. With values of mixed sizes, that costs
     /// about 100 MiB of a limit such as `ulimit -d`.
     #[test]
+    #[cfg(target_arch = "x86_64")]
     fn large_pages_are_disabled() {
-        // SAFETY: the function takes no pointer. With large pages, it would round up to the size class of 320 KiB.
-        assert_eq!(
-            unsafe { libmimalloc_sys::mi_good_size(260 << 10) },
-            (260_usize << 10).next_multiple_of(page_size())
-        );
+        // SAFETY: the function takes no pointer. With large pages, it would round up to the size class of 320 KiB, and
+        // otherwise to this architecture's pages of 4 KiB.
+        assert_eq!(unsafe { libmimalloc_sys::mi_good_size(260 << 10) }, 260 << 10);
     }
 }

@@ -3,11 +3,9 @@
 use lictor_core::id::Index;
 
 use super::{CheckOutcome, Checker};
+use crate::fault::strangers::OLD_AGENT_KEY;
 use crate::kernel::World;
 use crate::require;
-
-/// The key that only the agents below the floor write.
-pub(crate) const OLD_AGENT_KEY: &str = "floor/old-agent";
 
 /// The checker for the floor.
 #[derive(Debug)]

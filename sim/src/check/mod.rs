@@ -21,7 +21,7 @@ pub(crate) mod expiry;
 pub(crate) mod failover;
 pub(crate) mod fast_paths;
 pub(crate) mod filters;
-pub(crate) mod floor;
+mod floor;
 pub(crate) mod gossip;
 pub(crate) mod handovers;
 pub(crate) mod health_checks;

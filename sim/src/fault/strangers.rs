@@ -17,13 +17,15 @@ use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::wire::cluster_tag;
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::floor::OLD_AGENT_KEY;
 use crate::kernel::CheckOutcome;
 use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
 /// The address from which the forged gossip is sent.
 const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
+
+/// The key that only the agents below the floor write.
+pub(crate) const OLD_AGENT_KEY: &str = "floor/old-agent";
 
 fault! {
     /// An attacker without the gossip encryption key sends forged gossip to a host, claiming that all other members

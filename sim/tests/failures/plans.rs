@@ -109,12 +109,12 @@ fn no_call_is_logged_as_a_debug_dump() {
 }
 
 #[test]
-fn seeds_upgrade_from_each_released_protocol() {
+fn seeds_upgrade_from_the_floor() {
     let from = |seed| Plan::draw(seed, "upgrade").workloads["upgrade"]["from"].as_u64().unwrap();
-    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10, 11, 12, 13].into());
+    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [14].into());
     for from in [6, Protocol::NEWEST.0 + 1] {
         let why = format!(r#"{{ "upgrade": {{ "from": {from} }} }}"#).parse::<Plan>().unwrap_err();
-        assert!(why.contains("`from` must be a protocol version from 7 to"), "{why}");
+        assert!(why.contains("`from` must be a protocol version from 14 to"), "{why}");
     }
 }
 
@@ -129,16 +129,17 @@ fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
 }
 
 #[test]
-fn plan_that_names_no_protocol_upgrades_from_7() {
+fn saved_plan_with_an_older_or_no_protocol_upgrades_from_the_floor() {
     let plan = sized(r#"{ "upgrade": {}, "duration": "2s", "clients": 0 }"#, json!({ "recovery": "1s" }));
     let mut plan: Plan = plan.parse().unwrap();
     let trace = |plan: &Plan| Simulation::new(serde_json::to_string(plan).unwrap().parse().unwrap()).run().trace;
     let expected = trace(&plan);
     let settings = plan.workloads.get_mut("upgrade").unwrap().as_object_mut().unwrap();
-    assert_eq!(settings.remove("from"), Some(7.into()));
+    assert_eq!(settings.remove("from"), Some(14.into()));
     assert_eq!(trace(&plan), expected);
     plan.workloads.get_mut("upgrade").unwrap()["from"] = 10.into();
-    assert_ne!(trace(&plan), expected);
+    assert_eq!(trace(&plan), expected);
+    assert_eq!(plan.warnings(), ["upgrade.from: agents need protocol 14, so the run uses that instead of 10"]);
 }
 
 #[test]

@@ -148,9 +148,14 @@ mod tests {
         assert_eq!(task.poll_timeout(), None, "predecessors may have provided it");
         task.observe(at(2), true, &store);
         assert_eq!(task.poll_timeout(), Some(at(2)));
-        let anonymous = Command::Acl(Change::Provide(token(ANONYMOUS, "Anonymous Token", Kind::Client)));
-        let master = Command::Acl(Change::Provide(token("root", "Master Token", Kind::Management)));
-        assert_eq!(take(&mut task, at(2)), [anonymous.clone(), master.clone()]);
+        let [anonymous, master] = <[Command; 2]>::try_from(take(&mut task, at(2))).unwrap();
+        for (command, expected) in [
+            (&anonymous, token(ANONYMOUS, "Anonymous Token", Kind::Client)),
+            (&master, token("root", "Master Token", Kind::Management)),
+        ] {
+            let Command::Acl(Change::Provide(provided)) = command else { panic!("{command:?}") };
+            assert_eq!(Token { details: None, ..provided.clone() }, expected);
+        }
         store.apply(store.index().next(), anonymous);
         task.observe(at(2), true, &store);
         assert_eq!((task.poll_timeout(), take(&mut task, at(2))), (Some(at(3)), vec![]));

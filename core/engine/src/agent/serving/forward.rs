@@ -95,19 +95,19 @@ impl Agent {
         }
 
         // Finding the needed version encodes the whole call.
-        let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call).max(Protocol::FLOOR) };
+        let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
         if needed > supported && self.cx.protocol_of(to).is_none() {
             // The server may well support the call. Its next message or gossip will tell.
             self.send(to, Body::LeaderQuery);
             return self.hold(ticket);
         }
-        if needed > supported {
+        if needed > supported || self.cx.protocol_of(to).is_some_and(|known| known < Protocol::FLOOR) {
             // A client agent forwards every call to a local server, so only a server can meet an old remote one.
             let error = match self.remote_datacenter(&call).filter(|_| self.cx.config.server) {
                 Some(name) => Error::NotYet {
                     behind: vec![format!("a server in datacenter {name} supports only protocol version {supported}")],
                 },
-                None => self.not_yet(needed),
+                None => self.not_yet(needed.max(Protocol::FLOOR)),
             };
             return self.calls.reply(ticket, Err(error));
         }

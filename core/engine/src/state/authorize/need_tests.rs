@@ -231,7 +231,7 @@ fn each_request_needs_the_listed_permission() {
     }
     let variants: BTreeSet<String> = table.iter().map(|(request, _)| variant(request)).collect();
     // The table must cover every request variant. Add a row and update this count when you add a variant.
-    assert_eq!(variants.len(), 86, "{variants:#?}");
+    assert_eq!(variants.len(), 87, "{variants:#?}");
 }
 
 fn limited(policy: Policy) -> Authority {

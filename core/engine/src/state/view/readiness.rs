@@ -4,7 +4,6 @@ use super::{View, staleness_limit};
 use crate::config::DefaultPolicy;
 use crate::identity::{Identity, NotReady};
 use crate::peers::pool_view::Section;
-use crate::status::first_names;
 use crate::time::Instant;
 
 impl View {
@@ -64,12 +63,17 @@ impl View {
         }
     }
 
-    /// Names the agents below the floor. The readiness probe needs no token, so under default deny it gets no names.
+    /// Names an agent below the floor. The readiness probe needs no token, so under default deny it gets no names.
     fn describe_old_agents(&self) -> String {
         if self.config.acl.is_on() && self.config.acl.by_default == DefaultPolicy::Deny {
             return "`lictor status` and the log name them".to_owned();
         }
-        first_names(&self.pool_view.old_agents.names().cloned().collect::<Vec<_>>())
+        let mut names = self.pool_view.old_agents.names();
+        let first = names.next().cloned().unwrap_or_default();
+        match names.count() {
+            0 => first,
+            others => format!("{first} and {others} more"),
+        }
     }
 
     /// Returns the statistics about the cluster's identity, or `None` if there are none.

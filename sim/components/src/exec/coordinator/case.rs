@@ -47,7 +47,7 @@ impl Node {
         Self {
             status: (!rng.one_in(12)).then(|| if rng.one_in(6) { *rng.pick(&odd) } else { MemberStatus::Alive }),
             exec: (!rng.one_in(6)).then(|| !rng.one_in(8)),
-            protocol: if rng.one_in(6) { *rng.pick(&[None, Some(9)]) } else { Some(*rng.pick(&[10, 11])) },
+            protocol: if rng.one_in(6) { *rng.pick(&[None, Some(13)]) } else { Some(*rng.pick(&[14, 15])) },
             is_server: rng.one_in(3),
             tag: *rng.pick(&[None, Some("green"), Some("blue"), Some("blue"), Some("blue")]),
             is_in_rack: !rng.one_in(5),
@@ -59,7 +59,7 @@ impl Node {
     }
 
     fn is_old(&self) -> bool {
-        self.protocol.is_none_or(|protocol| protocol < 10)
+        self.protocol.is_none_or(|protocol| protocol < 14)
     }
 }
 

@@ -185,10 +185,6 @@ impl Agent {
                 items = self.items_of(what, token)?;
                 line("register", &items, token)
             }
-            Request::Catalog(catalog::Request::Register(what)) if Some(&what.node) == self.catalog.node.as_ref() => {
-                items = self.items_of(what, token)?;
-                line("repeat the node and register", &items, token)
-            }
             Request::Catalog(catalog::Request::RegisterKeepingNode(what)) => {
                 items = self.items_of(what, token)?;
                 line("keep the node and register", &items, token)

@@ -269,17 +269,12 @@ impl Agent {
         let (item, denial) = (self.draw_item(), self.rng.pick(&DENIALS).clone());
         self.refuse("register the node", "the node", &denial, true)?;
         let write = self.add(&item)?;
-        let [keep, repeat] = ["keep", "repeat"].map(|verb| format!("{verb} the node and {write}"));
-        let case = self.rng.below(5);
+        let keep = format!("keep the node and {write}");
+        let case = self.rng.below(4);
         let last = match case {
             0 => return self.accept(&write).and_then(|()| self.remove_confirmed(&item)),
             1 => &write,
-            2 | 3 => self.reject(&write, &denial).map(|()| &keep)?,
-            _ => {
-                self.reject(&write, &denial)?;
-                self.reject(&keep, &Error::NotYet { behind: Vec::new() })?;
-                &repeat
-            }
+            _ => self.reject(&write, &denial).map(|()| &keep)?,
         };
         // Any other error has no fallback.
         let is_refused = case < 3;

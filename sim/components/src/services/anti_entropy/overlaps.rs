@@ -233,10 +233,9 @@ impl Agent {
         self.refuse("register the node", "the node", &DENIED, false)?;
         let [first, second] = [self.add_service("extra")?, self.add_service("db")?];
         self.reject(&first, &DENIED)?;
-        self.reject(&format!("keep the node and {first}"), &Error::NotYet { behind: Vec::new() })?;
         self.reject(&second, &DENIED)?;
         for write in [first, second] {
-            self.accept(&format!("repeat the node and {write}"))?;
+            self.accept(&format!("keep the node and {write}"))?;
         }
         // A deregistration does not write the node.
         self.compare()?;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use lictor_core::api::ServiceUpdate;
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
 use lictor_core::api::catalog::{self, Check, Deregistration, Meta, Node, Registration, Service};
 use lictor_core::api::health::{CRITICAL, PASSING};
@@ -137,7 +138,11 @@ impl Targets<'_> {
     pub(super) fn local_write(&mut self) -> agent::Request {
         let (enable, text) = (self.rng.one_in(2), LOCAL_MARK.to_owned());
         match self.rng.below(12) {
-            0..3 => agent::Request::RegisterService(self.local_service()),
+            0 | 1 => agent::Request::RegisterService(self.local_service()),
+            2 => {
+                let update = ServiceUpdate { id: self.local_service_id(), add_tags: vec![text], ..Default::default() };
+                agent::Request::UpdateService(Box::new(update))
+            }
             3 => agent::Request::ReplaceService(self.local_service()),
             4 => agent::Request::DeregisterService { id: self.local_service_id() },
             5 | 6 => {
