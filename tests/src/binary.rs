@@ -16,9 +16,9 @@ use std::{env, fs, io};
 pub fn lictor() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
-        // target/<profile>/deps/<test>
+        // target/<profile>/build/<package>/<hash>/out/<test>
         let test = env::current_exe().expect("a test knows its own path");
-        let profile = test.ancestors().nth(2).expect("tests lie two levels below their profile");
+        let profile = test.ancestors().nth(5).expect("tests lie five levels below their profile");
         let binary = profile.join(format!("lictor{}", env::consts::EXE_SUFFIX));
         if is_outdated(&binary) {
             build(profile);
