@@ -84,7 +84,7 @@ fn describe(error: &Error) -> String {
             format!("Not ready: {}", one_line(text.trim_end()))
         }
         Error::Status { status: StatusCode::NOT_FOUND, .. } => {
-            "The agent has no readiness probe: upgrade it to Lictor 0.4.0, or use \"lictor status\"".to_owned()
+            "The agent has no readiness probe: upgrade it, or use \"lictor status\"".to_owned()
         }
         _ => error.message("checking readiness"),
     }

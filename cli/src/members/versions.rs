@@ -2,6 +2,7 @@
 
 use lictor_client::types::Member;
 use lictor_core::config::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
+use lictor_core::protocol::Protocol;
 
 /// The column titles of the table.
 pub(super) const TITLES: &[&str] = &["Node", "Version", "Protocol", "Gossip"];
@@ -27,12 +28,16 @@ pub(super) fn row(member: &Member) -> Vec<String> {
 
 /// Explains why the cluster has not yet switched to the highest protocol version that any member supports. The switch
 /// happens once all servers support that version. `in_force` is the active version. Returns `None` if no member
-/// supports a higher one.
+/// supports a higher one, with or without its `max_protocol`.
 pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
     let newest =
         members.iter().filter(|member| member.status_name() != "left").map(|member| versions(member).1).max()?;
     if newest <= in_force {
-        return None;
+        let is_this_release =
+            |member: &Member| member.tag(BUILD_TAG).split(' ').next() == Some(env!("CARGO_PKG_VERSION"));
+        let is_limited = in_force < Protocol::NEWEST.0 && members.iter().any(is_this_release);
+        return is_limited
+            .then(|| format!("The active protocol version is {in_force}. The setting max_protocol keeps it."));
     }
     let servers = members.iter().filter(|member| member.tag("role") == "consul" && member.status_name() != "left");
     let reasons = servers.filter_map(|server| match versions(server).1 {
@@ -94,5 +99,14 @@ mod tests {
         assert_eq!(held_back(&upgraded, 7), why("all servers already support it, so it will become active shortly"));
         assert_eq!(held_back(&upgraded, 8), None);
         assert_eq!(held_back(&[], 7), None);
+    }
+
+    #[test]
+    fn postponed_activation_is_shown_although_no_member_offers_the_new_version() {
+        let mut limited = member("s1", 1, "consul", Some("14"));
+        limited.tags.insert(BUILD_TAG.to_owned(), concat!(env!("CARGO_PKG_VERSION"), " (1234567)").to_owned());
+        let members = [limited];
+        assert!(held_back(&members, 14).unwrap().starts_with("The active protocol version is 14."));
+        assert_eq!(held_back(&members, Protocol::NEWEST.0), None);
     }
 }

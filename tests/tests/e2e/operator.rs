@@ -153,8 +153,8 @@ fn a_damaged_archive_is_refused_and_changes_nothing() {
     }
     refuse(&replaced(b"value 7", b"value 8"), "the checksum of state.bin does not match");
     refuse(&replaced(b"\"Version\":1", b"\"Version\":2"), "is 2, but this release supports only version 1");
-    refuse(&replaced(b"LICTORIM\x0e", b"LICTORIM\x02"), "format version 2");
-    refuse(&replaced(b"LICTORIM\x0e", b"CONSUL"), "not a Lictor snapshot");
+    refuse(&replaced(b"LICTORIM\x0f", b"LICTORIM\x02"), "format version 2");
+    refuse(&replaced(b"LICTORIM\x0f", b"CONSUL"), "not a Lictor snapshot");
     restore(&agent, &archive);
     assert_eq!(agent.get("/v1/kv/after").status, 404);
 }

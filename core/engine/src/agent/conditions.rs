@@ -6,6 +6,7 @@ use super::raft_view::RaftView;
 use crate::api::storage::{Quota, WARNING_PERCENT};
 use crate::gossip::State;
 use crate::peers::rpc::Body;
+use crate::protocol::Protocol;
 use crate::status::{Condition, Inspection, Kind, Level, advertises};
 
 /// The maximum number of nodes that the leader names because of their restored sessions. The names travel in its tags.
@@ -106,6 +107,8 @@ impl Agent {
         let mut live = self.membership.alive_servers(&self.cx.config);
         let is_alive = |name: &str| self.membership.gossip.member(name).is_some_and(|it| it.state == State::Alive);
         live.retain(|server| server.id != self.cx.config.id && is_alive(server.name.as_str()));
+        // The answers of an old server arrive, but are refused.
+        live.retain(|server| server.protocol >= Protocol::FLOOR);
 
         if self.raft.is_leader() {
             let raft = RaftView::new(&self.raft);

@@ -1,4 +1,5 @@
-//! The gate that refuses agents below the [floor](crate::protocol::Protocol::FLOOR). All other code may assume that a peer supports that version.
+//! The gate that refuses agents below the [floor](Protocol::FLOOR). All other code may assume that a peer supports that
+//! version.
 //!
 //! Servers of 0.7.0 still serve such agents. While both exist, an upgraded server keeps out of their way: it sends the old
 //! agents to another server, passes the leadership on, and is not ready, which stops a rolling upgrade.
@@ -8,7 +9,7 @@ use crate::api::Error;
 use crate::identity::Event;
 use crate::peers::rpc::{Body, Envelope, ForwardOutcome};
 use crate::peers::wire::Malformed;
-use crate::protocol::REMEDY;
+use crate::protocol::{Protocol, REMEDY};
 
 impl Agent {
     /// Drops a message from an agent below the floor, and answers it if that lets the sender's clients see the reason.
@@ -51,7 +52,8 @@ impl Agent {
         }
 
         let pool = self.membership.view();
-        let mut candidates = pool.old_agents.served_by.iter();
+        let mut candidates =
+            pool.old_agents.served_by.iter().filter(|id| self.cx.protocol_of(**id) >= Some(Protocol::FLOOR));
         if let Some(to) = candidates.find_map(|id| self.raft.transfer_leadership(Some(*id))) {
             self.yielded_term = term;
             self.cx.warn(Event::YieldsToOlderServer(pool.name_of(to)));

@@ -188,6 +188,9 @@ pub enum NotReady {
     /// Agents below the floor still work with the servers of an older release. The text names the agents.
     #[error("stop the upgrade of the servers: this release refuses old agents ({0}). {REMEDY}")]
     OldAgents(String),
+    /// The server knew agents below the floor before its restart, and has not heard of them since.
+    #[error("waiting to learn whether the agents that needed an upgrade before this server's restart are still alive")]
+    UnseenOldAgents,
 }
 
 #[cfg(test)]

@@ -33,8 +33,6 @@ fn release_in(tags: &Tags) -> Option<(u32, u32)> {
 pub(crate) struct OldAgents {
     /// The live members of both pools by name, each with its newest protocol.
     pub(crate) live: BTreeMap<String, Protocol>,
-    /// The saved members that were alive and too old before a restart, and may still be.
-    unseen: BTreeSet<String>,
     /// The other datacenters that have such members.
     pub(crate) datacenters: BTreeSet<String>,
     /// The servers of this datacenter whose release still serves such agents. Empty if there are no such agents.
@@ -42,27 +40,23 @@ pub(crate) struct OldAgents {
 }
 
 impl OldAgents {
-    /// Finds the old agents among the `live` members of both pools, and the `unseen` members that may be alive.
+    /// Finds the old agents among the `live` members of both pools, and the `unseen` members, which were alive before
+    /// a restart and may still be.
     pub(crate) fn new(datacenter: &str, live: &[&Member], unseen: &[&Member]) -> Self {
         let mut found = Self::default();
         for member in live.iter().filter(|member| is_too_old(&member.tags)) {
             found.live.insert(member.name.to_string(), protocol_in(&member.tags));
             found.datacenters.extend(member.tags.get("dc").filter(|name| *name != datacenter).cloned());
         }
-        let unseen_old = unseen.iter().filter(|member| is_too_old(&member.tags));
-        found.unseen = unseen_old.map(|member| member.name.to_string()).collect();
 
-        if found.names().next().is_some() {
+        if !found.live.is_empty() || unseen.iter().any(|member| is_too_old(&member.tags)) {
+            // After a restart of all agents, an old server that stays down must not hold back the others.
+            let unseen = unseen.iter().filter(|member| !is_too_old(&member.tags));
             let tolerant = live.iter().chain(unseen).filter(|member| !refuses_old_agents(&member.tags));
             found.served_by =
                 tolerant.filter_map(|member| ServerInfo::of(member, datacenter)).map(|it| it.id).collect();
         }
         found
-    }
-
-    /// Returns the names of all old agents, beginning with the live ones.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
-        self.live.keys().chain(&self.unseen)
     }
 
     /// Returns whether old agents still work, and would stop working if the remaining servers were upgraded. `active`

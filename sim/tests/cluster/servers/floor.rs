@@ -61,8 +61,9 @@ fn upgraded_server_is_not_ready_while_an_old_agent_depends_on_the_previous_relea
     cluster.start(expecting_server(1, 3));
     for _ in 0..100 {
         cluster.run(SECOND / 10);
-        assert_eq!(readiness(&cluster, 1), Err(NotReady::OldAgents("n9".to_owned())));
+        assert!(matches!(readiness(&cluster, 1), Err(NotReady::OldAgents(_) | NotReady::UnseenOldAgents)));
     }
+    assert_eq!(readiness(&cluster, 1), Err(NotReady::OldAgents("n9".to_owned())));
 
     if cluster.leader() != Some(1) {
         let _ = cluster.ask(2, operator::Request::TransferLeader { to: Some(peer_id(1)) });

@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 use crate::id::{Index, PeerId, Term};
 use crate::peers::rpc::LeaderInfo;
 use crate::peers::server_info::ServerInfo;
+use crate::protocol::Protocol;
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 
@@ -343,8 +344,11 @@ impl ServerRouter {
     }
 
     /// Sets the live servers, and returns those that were removed. `members` is the size of the pool.
+    ///
+    /// Servers below the floor count only if there is no other. Calls then fail with an error that names them.
     pub(crate) fn update(&mut self, now: Instant, live: &[ServerInfo], members: usize) -> Vec<PeerId> {
-        let gone = self.replace(live);
+        let usable: Vec<_> = live.iter().filter(|server| server.protocol >= Protocol::FLOOR).cloned().collect();
+        let gone = self.replace(if usable.is_empty() { live } else { &usable });
         if self.next_shuffle.is_none() || self.list.len() < 2 {
             self.plan_shuffle(now, members);
         }
@@ -503,7 +507,7 @@ mod tests {
             status: Status::Alive,
             expect: 0,
             bootstrap: false,
-            protocol: crate::protocol::Protocol::NEWEST,
+            protocol: Protocol::NEWEST,
         }
     }
 
@@ -526,6 +530,16 @@ mod tests {
         assert_eq!((servers.first(), ids(&servers)[3]), (Some(order[1]), order[0]));
         servers.replace(&[1, 3].map(server));
         assert!(ids(&servers).len() == 2 && servers.address(PeerId::numbered(2)).is_none());
+    }
+
+    #[test]
+    fn server_below_the_floor_is_chosen_only_if_there_is_no_other() {
+        let old = ServerInfo { protocol: Protocol::V13, ..server(1) };
+        let mut servers = ServerRouter::new(Rng::seeded(1));
+        servers.update(Instant::ZERO, std::slice::from_ref(&old), 2);
+        assert_eq!(ids(&servers), [old.id]);
+        assert_eq!(servers.update(Instant::ZERO, &[old.clone(), server(2)], 3), [old.id]);
+        assert_eq!(ids(&servers), [server(2).id]);
     }
 
     #[test]

@@ -39,7 +39,11 @@ impl View {
             id != us
                 && (!self.pool_view.names.contains_key(&id) || self.members.address(id) == Some(self.config.address))
         };
-        if self.pool_view.old_agents.hold_back_upgrade(self.store.protocol()) {
+        let old_agents = &self.pool_view.old_agents;
+        let holds_back = old_agents.hold_back_upgrade(self.store.protocol());
+        if holds_back && old_agents.live.is_empty() {
+            Err(NotReady::UnseenOldAgents)
+        } else if holds_back {
             Err(NotReady::OldAgents(self.describe_old_agents()))
         } else if self.leader(now).is_none() || self.contact_age(now) > self.config.raft.election_timeout {
             Err(NotReady::NoLeader)
@@ -68,7 +72,7 @@ impl View {
         if self.config.acl.is_on() && self.config.acl.by_default == DefaultPolicy::Deny {
             return "`lictor status` and the log name them".to_owned();
         }
-        let mut names = self.pool_view.old_agents.names();
+        let mut names = self.pool_view.old_agents.live.keys();
         let first = names.next().cloned().unwrap_or_default();
         match names.count() {
             0 => first,
