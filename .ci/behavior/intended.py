@@ -29,4 +29,9 @@ INTENDED = [
         "is refused: .*max_protocol.*",
         "Protocol 14 is the oldest that agents speak. Raising the limit silently would prevent the intended rollback.",
     ),
+    Intended(
+        r"GET /v1/openapi\.json.*",
+        r"body\.paths\./v1/catalog/services\.get\.responses\.200\.headers\.X-Lictor-Warning disappears",
+        "The header marked a list that a server of 0.4.0 or earlier had not filtered. Such a request now fails.",
+    ),
 ]
