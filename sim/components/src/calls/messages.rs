@@ -7,7 +7,7 @@ use lictor_core::id::{CallId, Term};
 use lictor_core::io::{Input, Notice, Output};
 use lictor_core::raft::{Configuration, Entry, Message, MessageKind, Payload};
 use lictor_core::rng::Rng;
-use lictor_core::rpc::{Body, Envelope, Forward};
+use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::wire::{self, Malformed};
 
 use crate::harness::cluster::{Cluster, Shape, TICK, run_batch};
@@ -154,9 +154,21 @@ pub(crate) fn keyring_resends(rng: &mut Rng) -> CheckOutcome {
     let cluster = &mut Cluster::start(rng, Shape::LONE, |_| {})?;
     // Gossip is not encrypted, so each change fails immediately.
     let change = Call::new(keyring::Request::Install("invalid".to_owned()));
+    let change_in =
+        |run, id| Body::Forward(Forward { id: CallId(id), origin: 1, term: Term(0), run, call: change.clone() });
+    let inquiry = react(cluster, 0, vec![Input::Packet(envelope(5, 0, change_in(0, 1)).into())]).pop();
+    let run = match &inquiry {
+        Some(Reaction::Sent(_, body)) => match **body {
+            Body::ForwardReply { outcome: ForwardOutcome::OtherRun { run, .. }, .. } => run,
+            _ => 0,
+        },
+        _ => 0,
+    };
+    same!("forward/deduplicated", run != 0, true, "whether the server asks for its run ID, with {inquiry:?}");
+
     let (count, mut replies) = (rng.between(64, 67), Vec::new());
     for id in 1..=count {
-        let reply = react(cluster, 0, vec![Input::Packet(envelope(5, 0, forward(id, change.clone())).into())]).pop();
+        let reply = react(cluster, 0, vec![Input::Packet(envelope(5, 0, change_in(run, id)).into())]).pop();
         same!("forward/deduplicated", reply.is_some(), true, "whether keyring change {id} has a reply");
         replies.push((id, reply));
     }
@@ -164,7 +176,7 @@ pub(crate) fn keyring_resends(rng: &mut Rng) -> CheckOutcome {
     cluster.feed(0, Input::Packet(envelope(5, 0, forward(100, Call::new(get("k", stale())))).into()));
     cluster.send(0, change.clone());
     for (id, reply) in replies {
-        check(cluster, 0, &envelope(5, 0, forward(id, change.clone())), reply.filter(|_| id + 64 > count))?;
+        check(cluster, 0, &envelope(5, 0, change_in(run, id)), reply.filter(|_| id + 64 > count))?;
     }
     Ok(())
 }

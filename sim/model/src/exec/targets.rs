@@ -7,7 +7,7 @@ use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
 use lictor_core::api::{Consistency, Request, Response, catalog, health};
 use lictor_core::config::EXEC_TAG;
 use lictor_core::exec::coordinator::{Answer, Options, SkipReason, Skipped};
-use lictor_core::protocol::PROTOCOL_TAG;
+use lictor_core::protocol::{PROTOCOL_TAG, Protocol};
 use regex::Regex;
 
 use super::{Job, Judge, Verdict};
@@ -128,7 +128,8 @@ impl Lookup {
         let mut matching = BTreeMap::new();
         for member in members {
             let tag = |key: &str| member.tags.get(key).map(String::as_str);
-            let is_old = tag(PROTOCOL_TAG).and_then(|it| it.parse::<u32>().ok()).is_none_or(|version| version < 10);
+            let is_old =
+                tag(PROTOCOL_TAG).and_then(|it| it.parse().ok()).is_none_or(|it| Protocol(it) < Protocol::FLOOR);
             let reason = match member.status {
                 MemberStatus::Left | MemberStatus::None => continue,
                 MemberStatus::Failed => Some(SkipReason::Down),
