@@ -34,4 +34,39 @@ INTENDED = [
         r"body\.paths\./v1/catalog/services\.get\.responses\.200\.headers\.X-Lictor-Warning disappears",
         "The header marked a list that a server of 0.4.0 or earlier had not filtered. Such a request now fails.",
     ),
+    Intended(
+        r"GET /v1/agent/metrics.*",
+        r".*lictor[._]scripts[._]open.*",
+        "The gauge reported that every local user could register scripts without a setting, which is no longer possible.",
+    ),
+    Intended(
+        r"GET /v1/openapi\.json.*",
+        r"body\.info\.description changes from .*",
+        "The description gives the default of acl_enforce_version_8, which left agents, nodes and sessions open.",
+    ),
+    Intended(
+        r'lictor validate with \S+=\{"key": "text"\}',
+        "is refused: .*unknown key key in .*",
+        "An unknown key in an ignored setting may be a guard after a misplaced brace.",
+    ),
+    Intended(
+        r"lictor validate with audit\.(sink|reads|refuse_writes_on_failure)=.*",
+        "is refused: .*audit.enabled is not set.*",
+        "The agent recorded nothing, although an audit log was configured.",
+    ),
+    Intended(
+        r"lictor validate with (acl_enforce_version_8|acl_master_token|acl\.tokens\.(master|initial_management))=.*",
+        "is refused: .*access control is disabled.*",
+        "Every request was allowed, although a guard was configured.",
+    ),
+    Intended(
+        r"lictor (validate|agent) with tls\.https\.verify_server_hostname=.*",
+        "is refused: .*move it to tls.internal_rpc.*",
+        "The guard has no effect in this block, so any certificate could act as a server.",
+    ),
+    Intended(
+        r"lictor validate with ports\..*",
+        "is refused: .*need the same port.*",
+        "The agent could start on no machine.",
+    ),
 ]

@@ -4,10 +4,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use lictor_agent::service_files::is_about_unknown_key;
-
 use crate::error::{self, CommandError};
-use crate::hint;
 
 /// Validates configuration files without starting an agent
 #[derive(Debug, clap::Args)]
@@ -39,9 +36,12 @@ pub(crate) struct Validate {
     /// Print nothing if the configuration is valid.
     #[arg(long)]
     quiet: bool,
-    /// Treat an unknown key in a service or check as an error. An agent only warns about such a key.
-    #[arg(long)]
-    strict: bool,
+    /// Has no effect, because an unknown key is always an error.
+    #[arg(long = "strict")]
+    _strict: bool,
+    /// The agent's data directory, if no file names it. The directory is only read, to check an upgrade.
+    #[arg(long, value_name = "path")]
+    data_dir: Option<String>,
     /// Configuration file or directory. The file extension selects JSON or HCL. Can be specified multiple times.
     #[arg(long, value_name = "path", visible_alias = "config-dir")]
     config_file: Vec<PathBuf>,
@@ -53,32 +53,25 @@ pub(crate) struct Validate {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status(check(&[args.config_file, args.path].concat(), &args.config_format).map(drop))
+    error::status(check(&[args.config_file, args.path].concat(), &args.config_format, None).map(drop))
 }
 
 pub(crate) fn validate(args: Validate) -> ExitCode {
-    let checked = check(&[args.config_file, args.path].concat(), &args.config_format);
-    let unknown_key = checked.iter().flatten().find(|warning| is_about_unknown_key(warning));
-    if let Some(why) = unknown_key.filter(|_| args.strict) {
-        return error::status(Err(CommandError(format!("Config validation failed: {why}"))));
-    }
+    let checked = check(&[args.config_file, args.path].concat(), &args.config_format, args.data_dir);
     if let (Ok(warnings), false) = (&checked, args.quiet) {
         for warning in warnings {
             say!("==> WARNING: {warning}");
         }
         say!("Configuration is valid!");
-        if unknown_key.is_some() {
-            hint::hint("The agent ignores unknown keys in services and checks. To reject them here, use -strict.");
-        }
     }
     error::status(checked.map(drop))
 }
 
 /// Validates the files as the agent does at startup, and returns the warnings.
-fn check(paths: &[PathBuf], format: &str) -> Result<Vec<String>, CommandError> {
+fn check(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Result<Vec<String>, CommandError> {
     if paths.is_empty() {
         return Err(CommandError("Must specify config using -config-file or -config-dir".to_owned()));
     }
-    lictor_agent::daemon::validate(paths, format)
+    lictor_agent::daemon::validate(paths, format, data_dir)
         .map_err(|why| CommandError(format!("Config validation failed: {why}")))
 }

@@ -80,13 +80,14 @@ fn requested_help_exits_successfully() {
 }
 
 #[test]
-fn strict_validation_rejects_an_unknown_key_of_a_service() {
+fn validation_rejects_an_unknown_key_of_a_service() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), r#"{"service": {"name": "web", "prot": 80}}"#).unwrap();
     let path = file.path().to_str().unwrap();
-    assert!(lictor(&["validate", path]).status.success());
-    let strict = lictor(&["validate", "-strict", path]);
-    assert!(!strict.status.success() && output_of(&strict).contains("unknown key prot"), "{strict:?}");
+    for args in [&["validate", path][..], &["validate", "-strict", path]] {
+        let output = lictor(args);
+        assert!(!output.status.success() && output_of(&output).contains("unknown key prot"), "{output:?}");
+    }
 }
 
 #[test]

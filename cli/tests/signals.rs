@@ -51,7 +51,7 @@ impl Agent {
     fn start(ip: &str) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
         command.args(["agent", "-dev", "-http-port=0", "-dns-port=-1", "-server-port=0"]);
-        command.args(["-serf-lan-port=0", "-serf-wan-port=-1"]);
+        command.args(["-serf-lan-port=0", "-serf-wan-port=-1", "-hcl=disable_remote_exec=false"]);
         command.args([format!("-bind={ip}"), format!("-client={ip}")]);
         let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
         let mut output = BufReader::new(process.0.stdout.take().unwrap());

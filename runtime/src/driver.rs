@@ -301,6 +301,7 @@ impl Driver {
                 }
             }
             Output::Authenticate(encryption) => self.io.peers.authenticate(encryption),
+            Output::VerifyServers(datacenters) => self.io.peers.verify_servers(&datacenters),
             Output::Packet { to, packet } => {
                 self.observer.activity.observe_sent(|| self.shared.clock.now(), packet.envelope());
                 self.io.peers.send(to, packet);

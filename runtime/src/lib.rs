@@ -71,4 +71,4 @@ pub use new_file::NewFile;
 pub use process::shell;
 pub use random::random_seed;
 pub use runtime::{Options, Runtime, Storage};
-pub use takeover::plan_takeover;
+pub use takeover::{plan_takeover, record_start, survey};

@@ -13,9 +13,8 @@ use lictor_core::api::agent::Request;
 use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
 use lictor_core::io::{Input, Notice};
-use lictor_core::migration::script_default;
 use lictor_core::recovery::Recovered;
-use lictor_core::registrations::ScriptDefault;
+use lictor_core::trust;
 use tokio::time::timeout;
 
 use crate::auto_encrypt;
@@ -104,7 +103,6 @@ pub struct Runtime {
     address: SocketAddr,
     gossip_address: SocketAddr,
     per_address: AddressLimit,
-    scripts: ScriptDefault,
     parts: Option<Parts>,
 }
 
@@ -172,7 +170,6 @@ impl Runtime {
                 (recovered, link, Some(disk))
             }
         };
-        let scripts = if path.is_some() { script_default(&recovered.files) } else { ScriptDefault::OwnUser };
 
         let clock = Clock::start();
         config.local.time_of_day = clock::time_of_day();
@@ -183,6 +180,12 @@ impl Runtime {
         let unread_bytes = config.limits.uncommitted_bytes.saturating_mul(2);
         let mut agent = Agent::start(config, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
+        let mut name_settings = tls.as_ref().map(PeerTls::name_settings);
+        if let Some((tls, settings)) = tls.as_ref().zip(name_settings.as_mut()) {
+            agent.handle(clock.now(), Input::ServerName(settings.borrow_and_update().clone()));
+            // The listeners start before the driver carries out its first output.
+            tls.verify_servers(agent.verified_datacenters());
+        }
         if checks != CheckSettings::default() {
             // The first runs begin at once, and the first sync would publish the restored output.
             agent.handle(clock.now(), Input::CheckSettings(checks));
@@ -199,8 +202,17 @@ impl Runtime {
         if let Some((issued, tls)) = tls.as_ref().and_then(PeerTls::issued).zip(tls.clone()) {
             tasks.spawn(auto_encrypt::keep_certified(issued, tls, keys.clone(), handle.clone(), Source::new(address)));
         }
+        if let Some(mut settings) = name_settings {
+            let events = events.clone();
+            tasks.spawn(async move {
+                while settings.changed().await.is_ok() {
+                    let _ = events.send(Event::Input(Input::ServerName(settings.borrow_and_update().clone())));
+                }
+            });
+        }
         let issuer = tls.as_ref().and_then(|tls| auto_encrypt::Issuer::new(tls, &keys, &handle));
         let protection = Protection { tls, keys, issuer };
+        let has_wan = wan.is_some();
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
         let published = shared.clone();
         let server_port = ServerPort::new(Share::Server.size(), move || published.view.load().servers().clone());
@@ -212,9 +224,22 @@ impl Runtime {
         let driver = Driver::new(agent, shared.clone(), link, io);
         let per_address = AddressLimit::new(connections_per_address);
         let listen = |listener, share: Share, pool| {
+            let sources: &[trust::Pool] = match share {
+                Share::Server if has_wan => &[trust::Pool::Lan, trust::Pool::Wan],
+                Share::Wan => &[trust::Pool::Wan],
+                _ => &[trust::Pool::Lan],
+            };
+            let published = shared.clone();
+            let check_source = Box::new(move |source| published.view.load().trust().check_connection(sources, source));
             let server_port = (share == Share::Server).then(|| server_port.clone());
-            let limits =
-                Limits { all: share.size(), per_address: per_address.clone(), share, server_port, unread_bytes };
+            let limits = Limits {
+                check_source,
+                all: share.size(),
+                per_address: per_address.clone(),
+                share,
+                server_port,
+                unread_bytes,
+            };
             Listening::start(listener, events.clone(), limits, protection.clone(), pool)
         };
         let mut listening = vec![listen(gossip.tcp, Share::Lan, Pool::Lan).map_err(StartError::Gossip)?];
@@ -233,7 +258,7 @@ impl Runtime {
             .map_err(StartError::Thread)?;
 
         let parts = Some(Parts { agent, disk, tasks: tasks_end, listening });
-        Ok(Self { handle, shared, events, address, gossip_address, per_address, scripts, parts })
+        Ok(Self { handle, shared, events, address, gossip_address, per_address, parts })
     }
 
     /// Registers a hook that runs before the process exits after a fatal error of any agent. The error has been logged by
@@ -245,12 +270,6 @@ impl Runtime {
     /// Changes [`Options::connections_per_address`] for new connections.
     pub fn set_connections_per_address(&self, limit: Option<usize>) {
         self.per_address.set(limit);
-    }
-
-    /// Returns the default for script checks over HTTP, which follows from the history of the data directory.
-    #[must_use]
-    pub const fn script_default(&self) -> ScriptDefault {
-        self.scripts
     }
 
     /// Returns a handle for making calls to the agent.

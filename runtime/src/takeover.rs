@@ -1,17 +1,41 @@
-//! Reads and imports the data directory of a Consul agent. [`lictor_core::migration`] makes the decisions.
+//! Surveys a data directory, and imports that of a Consul agent. [`lictor_core::migration`] makes the decisions.
 
 use std::fs::File;
+use std::net::IpAddr;
 use std::path::Path;
 
 use lictor_core::config::Config;
 use lictor_core::file::{FileName, FileOp};
+use lictor_core::migration::survey::{ADDRESS_FILE, Survey};
 use lictor_core::migration::{self, FOLDERS, Listing, Refusal, Takeover};
 use lictor_core::recovery;
 use rustix::fs::{FlockOperation, flock};
 
-use crate::disk::Files;
+use crate::disk::{Files, is_full};
 use crate::error::StartError;
+use crate::new_file::NewFile;
 use crate::recover::OnDisk;
+
+/// Surveys the data directory of an agent in `datacenter`. Neither locks nor changes the directory, which need not exist.
+///
+/// # Errors
+/// Fails if the directory is unreadable.
+pub fn survey(directory: &Path, datacenter: &str) -> Result<Survey, StartError> {
+    Survey::new(&mut WithConsulFiles::of(directory), datacenter).map_err(|why| refusal(directory, &why))
+}
+
+/// Records for later surveys that an agent of this release starts with the advertised `address`.
+///
+/// # Errors
+/// Fails if the file cannot be written. A full disk is no error, because a server must still start to serve reads.
+pub fn record_start(directory: &Path, address: IpAddr) -> Result<(), StartError> {
+    let path = directory.join(ADDRESS_FILE);
+    let draft = NewFile::create_as(path.with_extension("new"), &path, 0o666);
+    match draft.and_then(|file| file.write(format!("{address}\n"))) {
+        Err(error) if !is_full(&error) => Err(StartError::io("write", &path)(error)),
+        _ => Ok(()),
+    }
+}
 
 /// Returns what an agent with `config` would import from a data directory. Neither locks nor changes the directory.
 ///

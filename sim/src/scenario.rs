@@ -164,6 +164,9 @@ impl Plan {
         let features = (name.name == mixed::NAME).then(|| mixed::Features::draw(seed, name.forces_access_control));
         let preset = &features.as_ref().map_or(name.scenario().preset, mixed::Features::preset);
         let mut plan = Self::draw_one(seed, name, preset, size);
+        if name.name == mixed::NAME {
+            fault::outsiders::add(&mut stream(seed, Stream::Workload("outsider", 0)), plan.fault_ms, &mut plan.faults);
+        }
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));
         let datacenters = *rng.pick(preset.datacenters) as usize;
         if datacenters < 2 {
@@ -296,6 +299,7 @@ impl Plan {
         }
         if name.name == mixed::NAME && is_pooled {
             crate::workload::scaling::add(&mut plan, preset.incident == Some(fault::incidents::Incident::Expiry));
+            crate::workload::server_names::add(&mut plan);
         }
         if let Some(incident) = preset.incident {
             incident.schedule(&mut rng, &mut plan);

@@ -121,6 +121,19 @@ impl Net {
         format!("10.77.0.{}", number + 1)
     }
 
+    /// Gives a node a second address, from a public range that is reserved for documentation, and returns that address. The
+    /// node's default route uses it, but leads nowhere.
+    ///
+    /// # Panics
+    /// Panics if the `ip` command fails.
+    #[must_use]
+    pub fn add_public_address(&self, number: usize) -> String {
+        let (name, address) = (self.nodes[number].name.as_str(), format!("203.0.113.{}", number + 1));
+        ip(&["-n", name, "addr", "add", &format!("{address}/24"), "dev", "eth0"]).expect("an address can be added");
+        ip(&["-n", name, "route", "add", "default", "dev", "eth0", "src", &address]).expect("a route can be added");
+        address
+    }
+
     /// Returns the namespace of a node.
     ///
     /// # Panics

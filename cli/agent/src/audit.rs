@@ -1,8 +1,7 @@
 //! The audit log file. This module has the file's settings and the thread that writes the [`Backlog`] to the file.
 //!
-//! An invalid `audit` block never prevents the agent from starting, because release 0.2.0 accepted and ignored the
-//! block. For each unsupported setting, a warning says what the agent does instead. A failure to open the file is
-//! handled like a failure to write to it.
+//! Settings with which no requests would be recorded prevent the agent from starting. A failure to open the file does
+//! not: it is handled like a failure to write to it.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,8 +41,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads the settings. Returns `None` if the audit log is disabled, or if neither a sink nor a data directory is
-    /// configured.
+    /// Reads the settings. Returns `None` if the audit log is disabled.
     pub(crate) fn of(
         config: &PartialConfig,
         data_dir: Option<&Path>,
@@ -52,7 +50,9 @@ impl Settings {
         let (records_reads, refuses_writes) = (config.audit_reads()?, config.audit_refuse_writes()?);
         if !config.audit_enabled()? {
             if config.audit_enabled.is_none() && (config.audit_sink.is_some() || records_reads || refuses_writes) {
-                warnings.push("no audit log is written, because audit.enabled is not set".to_owned());
+                return Err("the audit log is configured, but audit.enabled is not set, so no requests would be \
+                            recorded: set audit.enabled to true or false"
+                    .to_owned());
             }
             return Ok(None);
         }
@@ -63,18 +63,37 @@ impl Settings {
                     .to_owned(),
             );
         }
-        Ok(choose_file(config, data_dir, warnings).map(|file| Self { file, records_reads, refuses_writes }))
+        for (name, sink) in config.audit_sink.iter().flatten() {
+            check_sink(sink).map_err(|why| format!("audit.sink {name:?}: {why}"))?;
+        }
+        Ok(Some(Self { file: choose_file(config, data_dir, warnings)?, records_reads, refuses_writes }))
+    }
+}
+
+/// Fails if a sink has a value that neither Lictor nor Consul supports.
+fn check_sink(sink: &AuditSink) -> Result<(), String> {
+    for (key, given, supported) in [
+        ("type", &sink.kind, "file"),
+        ("format", &sink.format, "json"),
+        ("delivery_guarantee", &sink.delivery_guarantee, "best-effort"),
+    ] {
+        if let Some(given) = given.as_deref().filter(|given| *given != supported) {
+            return Err(format!("{key} {given:?} is not supported: use {supported:?}"));
+        }
+    }
+    match sink.mode.as_deref().filter(|mode| u32::from_str_radix(mode, 8).is_err()) {
+        Some(mode) => Err(format!("mode {mode:?} is not an octal number: use \"0600\" or \"0640\"")),
+        None => Ok(()),
     }
 }
 
 /// Chooses the audit log file from the destinations in `audit.sink`. The first usable destination wins. If none is
 /// usable, the log goes to the data directory.
-fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut Vec<String>) -> Option<LogFile> {
+fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut Vec<String>) -> Result<LogFile, String> {
     let mut file: Option<LogFile> = None;
     let mut pathless = None;
     for (name, sink) in config.audit_sink.iter().flatten() {
         let why = match sink.path.as_deref().filter(|path| !path.is_empty()) {
-            _ if sink.kind.as_ref().is_some_and(|kind| kind != "file") => "its type is not \"file\"",
             _ if file.is_some() => "only one sink is supported",
             None => {
                 pathless.get_or_insert((name.as_str(), sink));
@@ -97,16 +116,15 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
         };
         warnings.push(format!("audit.sink {name:?} receives no audit records, because {why}"));
     }
-    if file.is_some() {
-        return file;
+    if let Some(file) = file {
+        return Ok(file);
     }
     let remedy = "add a block such as sink \"file\" { path = \"/var/log/lictor/audit.json\" } inside the audit block";
     let Some(directory) = data_dir else {
-        warnings.push(format!(
-            "requests are not recorded, because the audit log has no usable sink and a -dev agent has no data \
+        return Err(format!(
+            "no requests would be recorded, because the audit log has no usable sink and a -dev agent has no data \
              directory: {remedy}"
         ));
-        return None;
     };
     let (name, mut sink) = pathless.map_or_default(|(name, sink)| (name, sink.clone()));
     sink.rotate_bytes.get_or_insert(DEFAULT_FILE_BYTES);
@@ -116,7 +134,7 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
         "the audit log has no usable sink, so records are written to {}, where rotation deletes old records: {remedy}",
         path.display()
     ));
-    Some(file_of(name, &sink, &path, warnings))
+    Ok(file_of(name, &sink, &path, warnings))
 }
 
 /// Returns the result of `test` for `path`, or `false` if the file system does not respond. A hung sink must not block
@@ -130,22 +148,17 @@ fn probe(path: &str, test: impl FnOnce(&Path) -> bool + Send + 'static) -> bool 
     result.try_recv() == Ok(true)
 }
 
-/// Returns the file settings of a sink. Replaces each unsupported value and adds a warning about it.
+/// Returns the file settings of a sink. Replaces an unsupported mode with the strictest one, and warns about it.
 fn file_of(name: &str, sink: &AuditSink, path: &Path, warnings: &mut Vec<String>) -> LogFile {
-    let (mode, shown_mode) = match sink.mode.as_deref().map(|mode| mode.trim_start_matches('0')) {
-        Some("640") => (0o640, None),
-        None | Some("600") => (0o600, None),
-        Some(_) => (0o600, sink.mode.as_ref()),
-    };
-    for (key, given, used) in [
-        ("format", sink.format.as_ref(), "json"),
-        ("delivery_guarantee", sink.delivery_guarantee.as_ref(), "best-effort"),
-        ("mode", shown_mode, "0600"),
-    ] {
-        if let Some(given) = given.filter(|given| *given != used) {
-            warnings.push(format!("audit.sink {name:?}: {key} {given:?} is not supported: using {used:?}"));
+    let given = sink.mode.as_deref().unwrap_or("0600");
+    let mode = match given.trim_start_matches('0') {
+        "640" => 0o640,
+        "600" => 0o600,
+        _ => {
+            warnings.push(format!("audit.sink {name:?}: mode {given:?} is not supported: using \"0600\""));
+            0o600
         }
-    }
+    };
     LogFile::for_audit(path, mode, sink)
 }
 
@@ -345,57 +358,71 @@ mod tests {
     use crate::settings::ParsedFile;
 
     /// Returns the log's path and all warnings for the given `audit` block.
-    fn planned(audit: &Value, data_dir: Option<&str>) -> (Option<String>, String) {
-        let parsed = ParsedFile::of(json!({ "audit": audit, "log_file": "/agent.log" }).as_object().unwrap()).unwrap();
-        assert_eq!(parsed.unknown, []);
+    fn planned(audit: &Value, data_dir: Option<&str>) -> Result<(Option<String>, String), String> {
+        let parsed = ParsedFile::of(json!({ "audit": audit, "log_file": "/agent.log" }).as_object().unwrap())?;
+        if let Some((key, _)) = parsed.unknown.first() {
+            return Err(format!("unknown key {key}"));
+        }
         let mut warnings = parsed.remarks;
-        let settings = Settings::of(&parsed.config, data_dir.map(Path::new), &mut warnings).unwrap();
-        (settings.map(|settings| settings.file.path().display().to_string()), warnings.join("\n"))
+        let settings = Settings::of(&parsed.config, data_dir.map(Path::new), &mut warnings)?;
+        Ok((settings.map(|settings| settings.file.path().display().to_string()), warnings.join("\n")))
+    }
+
+    fn sink(sink: Value) -> Value {
+        json!({ "enabled": true, "sink": Map::from_iter([("s".to_owned(), sink)]) })
     }
 
     #[test]
-    fn unsupported_audit_blocks_are_accepted_with_a_warning() {
-        let sink = |sink: Value| json!({ "enabled": true, "sink": { "s": sink } });
-        let (own, default) = (Some("/a"), Some("/data/audit.json"));
+    fn mistakes_are_refused() {
+        for (audit, expected) in [
+            (json!({ "enabled": true, "sink": "file" }), "'audit.sink' must be an object"),
+            (json!({ "enabled": true, "sink": { "path": "/a" } }), "must be a named block"),
+            (json!([{ "enabled": true }, { "read": true }]), "unknown key audit.read"),
+            (json!({ "enabled": "true" }), "'audit.enabled' must be true or false"),
+            (json!({ "enable": true }), "unknown key audit.enable"),
+            (json!({ "sink": { "s": { "path": "/a" } } }), "audit.enabled is not set"),
+            (json!(true), "'audit' must be an object"),
+            (sink(json!({ "path": "/a", "type": "syslog" })), "use \"file\""),
+            (sink(json!({ "path": "/a", "format": "xml" })), "use \"json\""),
+            (sink(json!({ "path": "/a", "delivery_guarantee": "enforced" })), "use \"best-effort\""),
+            (sink(json!({ "path": "/a", "mode": "rw" })), "not an octal number"),
+            (sink(json!({ "path": "/a", "rotate_max_files": -1 })), "rotate_max_files' must be"),
+            (sink(json!({ "path": "/a", "rotate_size": 1 })), "unknown key rotate_size in audit.sink.s"),
+        ] {
+            let error = planned(&audit, Some("/data")).unwrap_err();
+            assert!(error.contains(expected), "{audit}: {error}");
+        }
+        assert!(planned(&json!({ "enabled": true }), None).unwrap_err().contains("no requests would be recorded"));
+    }
+
+    #[test]
+    fn blocks_that_still_record_every_request_only_warn() {
+        let (own, default) = ("/a", "/data/audit.json");
         for (audit, path, warning) in [
             (json!({ "enabled": true }), default, "written to /data/audit.json"),
-            (json!({ "enabled": true, "sink": "file" }), default, "'audit.sink' must be an object"),
-            (json!({ "enabled": true, "sink": { "path": "/a" } }), default, "must be a named block"),
             (json!({ "enabled": true, "rpc_enabled": true }), default, "requests between agents are not recorded"),
-            (json!([{ "enabled": true }, { "read": true }]), default, "'audit.read' is unknown"),
-            (json!({ "enabled": "true" }), None, "records no requests unless"),
-            (json!({ "enable": true }), None, "'audit.enable' is unknown"),
-            (json!({ "sink": { "s": { "path": "/a" } } }), None, "audit.enabled is not set"),
-            (json!(true), None, "'audit' must be an object"),
-            (sink(json!({ "path": "/none/a" })), Some("/none/a"), "the directory of /none/a does not exist"),
+            (sink(json!({ "path": "/none/a" })), "/none/a", "the directory of /none/a does not exist"),
             (sink(json!({})), default, "it has no path"),
             (sink(json!({ "path": "/agent.log" })), default, "the same as log_file"),
-            (sink(json!({ "path": "/a", "type": "syslog" })), default, "its type is not"),
-            (sink(json!({ "path": "/a", "format": "xml" })), own, "using \"json\""),
-            (sink(json!({ "path": "/a", "delivery_guarantee": "enforced" })), own, "using \"best-effort\""),
             (sink(json!({ "path": "/a", "mode": "0644" })), own, "using \"0600\""),
-            (sink(json!({ "path": "/a", "rotate_max_files": -1 })), own, "rotate_max_files' must be"),
-            (sink(json!({ "path": "/a", "rotate_size": 1 })), own, "'audit.sink.s.rotate_size' is unknown"),
             (
                 json!({ "enabled": true, "sink": [{ "a": { "path": "/a" } }, { "b": { "path": "/b" } }] }),
                 own,
                 "only one sink",
             ),
         ] {
-            let (planned, warnings) = planned(&audit, Some("/data"));
-            assert!(planned.as_deref() == path && warnings.contains(warning), "{audit}: {planned:?} {warnings}");
+            let (planned, warnings) = planned(&audit, Some("/data")).unwrap();
+            assert!(planned.as_deref() == Some(path) && warnings.contains(warning), "{audit}: {planned:?} {warnings}");
         }
-        let (path, warnings) = planned(&json!({ "enabled": true }), None);
-        assert!(path.is_none() && warnings.contains("requests are not recorded, because"), "{warnings}");
     }
 
     #[test]
     fn supported_blocks_cause_no_warning() {
         let sink = json!({ "type": "file", "format": "json", "path": "/a", "delivery_guarantee": "best-effort", "mode": "0600" });
         let enabled = json!({ "enabled": true, "sink": { "s": sink } });
-        assert_eq!(planned(&enabled, None), (Some("/a".to_owned()), String::new()));
+        assert_eq!(planned(&enabled, None), Ok((Some("/a".to_owned()), String::new())));
         for disabled in [json!(null), json!([]), json!({}), json!({ "enabled": false, "sink": { "s": {} } })] {
-            assert_eq!(planned(&disabled, Some("/data")), (None, String::new()), "{disabled}");
+            assert_eq!(planned(&disabled, Some("/data")), Ok((None, String::new())), "{disabled}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 use lictor_runtime::NewFile;
 
 use crate::plan::Ports;
-use crate::settings::PartialConfig;
+use crate::settings::{PartialConfig, Port};
 
 /// The name of the ports file in the data directory. The file contains the server, LAN gossip and WAN gossip ports,
 /// with 0 for an unused port.
@@ -20,23 +20,22 @@ const FILE: &str = "embedded-ports";
 /// disabled.
 pub(crate) fn defaults() -> PartialConfig {
     PartialConfig {
-        http_port: Some(0),
-        dns_port: Some(0),
+        http_port: Some(Port::Number(0)),
+        dns_port: Some(Port::Number(0)),
         server_port: Some(0),
         serf_lan_port: Some(0),
-        serf_wan_port: Some(0),
+        serf_wan_port: Some(Port::Number(0)),
         ..PartialConfig::default()
     }
 }
 
 /// Copies the ports from the agent's previous run into `defaults`. Skips any port that is no longer free.
 pub(crate) fn reuse(data_dir: &Path, defaults: &mut PartialConfig) {
-    let settings = [&mut defaults.server_port, &mut defaults.serf_lan_port, &mut defaults.serf_wan_port];
-    for (setting, port) in settings.into_iter().zip(remembered(data_dir).unwrap_or_default()) {
-        if is_free(port) {
-            *setting = Some(port.into());
-        }
-    }
+    let Some(ports) = remembered(data_dir) else { return };
+    let [server, lan, wan] = ports.map(|port| is_free(port).then_some(i32::from(port)));
+    defaults.server_port = server.or(defaults.server_port);
+    defaults.serf_lan_port = lan.or(defaults.serf_lan_port);
+    defaults.serf_wan_port = wan.map(Port::Number).or(defaults.serf_wan_port);
 }
 
 /// Stores the ports for the next run.

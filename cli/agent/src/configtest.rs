@@ -5,23 +5,24 @@ use std::path::PathBuf;
 
 use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
+use lictor_core::migration::survey::Survey;
 use lictor_runtime::CheckTls;
 use lictor_runtime::dns::Soa;
 
-use crate::plan::{Address, Plan, Ports};
+use crate::plan::{Address, Plan};
 use crate::running::Certificates;
 use crate::settings::Secrets;
 use crate::settings::files::{self, Format};
 use crate::settings::{Ambiguity, find_ambiguities};
 
 /// Validates configuration files and directories as the agent does at startup, and returns the warnings. `format` is
-/// the value of `-config-format`.
+/// the value of `-config-format`. `data_dir` overrides the files' data directory, which is only read.
 ///
 /// # Errors
 ///
 /// Returns a message for the user if a file is unreadable or the configuration is invalid.
-pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> {
-    load(paths, format).map(|loaded| loaded.warnings)
+pub fn validate(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Result<Vec<String>, String> {
+    load_with(paths, format, data_dir).map(|loaded| loaded.warnings)
 }
 
 /// Returns the engine's configuration, without the node ID and the ports that an agent determines at startup.
@@ -77,16 +78,8 @@ pub fn placement(paths: &[PathBuf], format: &str) -> Result<Placement, String> {
         return Err(why);
     }
 
-    let ports = Ports {
-        server: plan.server_port,
-        gossip: plan.peer_addresses.gossip_bind.port(),
-        wan: plan.wan.as_ref().map(|wan| wan.bind.port()),
-        dns: None,
-        http: None,
-        https: None,
-    };
     Ok(Placement {
-        config: plan.config(plan.core.id, ports),
+        config: plan.planned_config(),
         http: plan.http.iter().filter_map(Address::tcp).collect(),
         https: plan.https.iter().filter_map(Address::tcp).collect(),
         dns: plan.dns.addresses,
@@ -147,16 +140,24 @@ struct Loaded {
 }
 
 fn load(paths: &[PathBuf], format: &str) -> Result<Loaded, String> {
+    load_with(paths, format, None)
+}
+
+fn load_with(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Result<Loaded, String> {
     let mut files = files::read(paths, Format::parse(format)?)?;
     let mut config = files.config.overlaid(Secrets::from_environment().read(&mut files.warnings)?);
-    // The data directory may be given on the command line instead.
+    config.data_dir = data_dir.or(config.data_dir);
+    // The agent may get its data directory on the command line instead.
+    let has_directory = config.data_dir.is_some();
     config.data_dir.get_or_insert_with(|| ".".to_owned());
+    let plan_for =
+        |config| if has_directory { Plan::of(config) } else { Plan::for_directory(config, Survey::default()) };
     let mut cannot_start = None;
-    let mut plan = Plan::of(config.clone()).or_else(|why| {
+    let mut plan = plan_for(config.clone()).or_else(|why| {
         // Files are often validated on a different machine, such as a build container without a network.
         config.advertise_addr.get_or_insert_with(|| "127.0.0.1".into());
         cannot_start = Some(format!("an agent with this configuration cannot start on this machine: {why}"));
-        Plan::of(config)
+        plan_for(config)
     })?;
     plan.warnings.extend(cannot_start.clone());
     if let Some(why) = plan.start_error {
@@ -183,7 +184,7 @@ mod tests {
         let validated = |text: &str| {
             let file = tempfile::NamedTempFile::new().unwrap();
             fs::write(file.path(), text).unwrap();
-            validate(&[file.path().to_owned()], "")
+            validate(&[file.path().to_owned()], "", None)
         };
         assert_eq!(validated(r#"{"node_name": "a", "bind_addr": "127.0.0.1"}"#), Ok(vec![]));
         let warnings =

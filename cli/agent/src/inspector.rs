@@ -1,5 +1,5 @@
-//! Periodically reports the state of the certificates, the audit log and script checks to the agent, and logs the
-//! resulting warnings and the datacenter ID.
+//! Periodically reports the state of the certificates and the audit log to the agent, and logs the resulting warnings
+//! and the datacenter ID.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +23,8 @@ const LOGGED: [Kind; 10] = [
     Kind::CertificateExpiry,
     Kind::HttpsExpiry,
     Kind::CaExpiry,
+    Kind::ServerName,
     Kind::Datacenter,
-    Kind::OpenScripts,
     Kind::SmallServer,
     Kind::GossipPort,
     Kind::ServerPort,

@@ -45,6 +45,7 @@ impl Plans {
     fn read(inputs: &Inputs, applied: &PartialConfig, certificates: &Certificates) -> Result<Self, String> {
         let checked = |plan: Plan| {
             check_definitions(&plan.core.local.definitions, &plan.core.local).map_err(|error| error.to_string())?;
+            plan.check_peers()?;
             Ok(plan)
         };
         let mut wanted = inputs.plan().and_then(checked)?;
@@ -209,6 +210,8 @@ impl Instance {
             warn!("agent: {warning}");
         }
         let mut settings = Reloadable::of(&plans.plan.core);
+        // An agent that has started without TLS ignores the new certificates until its restart.
+        settings.peer_tls.take_if(|_| self.running.certificates.peers.is_none());
         settings.next_definitions = Some(plans.plan.core.local.definitions.clone());
         let reply = self.call(Request::Reconfigure(Box::new(settings))).await?;
         replace_certificates();
@@ -227,14 +230,13 @@ impl Instance {
         self.running.handle().view().config().acl.token.clone()
     }
 
-    /// Applies the DNS settings, the connection limits, and the HTTP server's rules for commands.
+    /// Applies the DNS settings and the connection limits.
     fn apply_to_listeners(&self, plan: &Plan) {
         let options = plan.dns.options.clone();
         let total = http_connections(!options.recursors.is_empty());
         self.running.dns.set_options(options);
         self.running.dns.set_caching(plan.dns.caching);
         self.running.dns.set_soa(plan.dns.soa);
-        self.running.commands.follow(plan);
         let limit = |given: Option<Count>| given.and_then(Count::positive);
         self.running.http.connections().set_limits(total, limit(plan.given.0.http_max_conns_per_client));
         self.running.http.connections().set_memory(&plan.quota());

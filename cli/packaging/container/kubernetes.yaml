@@ -1,4 +1,4 @@
-# Three servers with a gossip key and without access control. Pods reach the API at lictor:8500.
+# Three servers with a gossip key and default deny. Pods reach the API at lictor:8500, and need a token.
 # Create the secret and set the image first. See docs/guide/installing.md.
 apiVersion: v1
 kind: Service
@@ -80,6 +80,7 @@ spec:
             # The pod's address may be IPv4 or IPv6. The probe and `kubectl port-forward` use the loopback address.
             - -client=127.0.0.1 $(POD_IP)
             - -ui
+            - -hcl=acl { enabled = true, default_policy = "deny" }
             - -retry-join=lictor-0.lictor-servers
             - -retry-join=lictor-1.lictor-servers
             - -retry-join=lictor-2.lictor-servers
@@ -91,11 +92,17 @@ spec:
             # Images of 0.6.0 and earlier ignore this variable, and would start a new cluster without encryption.
             - name: LICTOR_ENCRYPT_FILE
               value: /run/secrets/lictor/gossip-key
+            # A server does not start if the secret lacks one of these entries.
+            - name: LICTOR_ACL_TOKENS_INITIAL_MANAGEMENT_FILE
+              value: /run/secrets/lictor/management-token
+            - name: LICTOR_ACL_TOKENS_AGENT_FILE
+              value: /run/secrets/lictor/agent-token
           ports:
             - { name: http, containerPort: 8500 }
           readinessProbe:
             exec:
               # Succeeds once this server is a caught-up voter, and the server that it replaces has been removed.
+              # The probe needs no token.
               command: [lictor, ready]
             periodSeconds: 3
             timeoutSeconds: 3

@@ -23,7 +23,7 @@ pub struct Agent {
     /// File of CA certificates to trust for HTTPS. [default: $CONSUL_CACERT, or the system's CA certificates]
     #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) ca_file: Option<PathBuf>,
-    /// Directory of CA certificate files to trust for HTTPS. Without -ca-file, it may also be a file.
+    /// Directory of CA certificate files to trust for HTTPS, or one such file. Ignored with -ca-file.
     /// [default: $CONSUL_CAPATH]
     #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) ca_path: Option<PathBuf>,

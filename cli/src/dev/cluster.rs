@@ -24,7 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of log lines shown when a server fails to start.
 const LOG_LINES: usize = 10;
 /// The default settings of the servers. The user's configuration may override them.
-const DEFAULTS: &str = "performance { raft_multiplier = 1 }\nui_config { enabled = true }\nretry_interval = \"1s\"\n";
+const DEFAULTS: &str = "performance { raft_multiplier = 1 }\nretry_interval = \"1s\"\n";
+
+/// The default for the web UI. It is left out if the user's files decide, because an agent refuses files that give
+/// different values to `ui` and `ui_config.enabled`.
+const UI_DEFAULT: &str = "ui_config { enabled = true }\n";
 
 /// The servers that have been started. Dropping the cluster kills them.
 pub(super) struct Cluster<'j> {
@@ -53,7 +57,11 @@ impl<'j> Cluster<'j> {
     pub(super) async fn start(&mut self, count: u8, files: &[PathBuf], hcl: &[String]) -> Result<Value, String> {
         let deadline = Instant::now() + START_TIMEOUT;
         let defaults = self.directory().join("defaults.hcl");
-        fs::write(&defaults, DEFAULTS).map_err(|error| format!("cannot write {}: {error}", defaults.display()))?;
+        let files_set_ui = !files.is_empty()
+            && lictor_agent::daemon::interpretation(files, "")
+                .is_ok_and(|it| it.given_keys.contains(&"ui_config.enabled"));
+        let text = [DEFAULTS, if files_set_ui { "" } else { UI_DEFAULT }].concat();
+        fs::write(&defaults, text).map_err(|error| format!("cannot write {}: {error}", defaults.display()))?;
         let mut options: Vec<OsString> = vec!["agent".into(), "-ports=auto".into()];
         options.extend([&defaults].into_iter().chain(files).flat_map(|file| ["-config-file".into(), file.into()]));
         options.extend(hcl.iter().map(|text| format!("-hcl={text}").into()));

@@ -1,9 +1,8 @@
 //! Finds the `ca_path` settings of a running Consul agent with which Lictor would trust other CAs.
 
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use lictor_runtime::tls::{CaPathWarning, Error, Files, Material};
+use lictor_runtime::tls::{Files, Material};
 use serde_json::Value;
 
 use super::report::Report;
@@ -24,33 +23,10 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
 
 fn problem(section: &Value) -> Option<String> {
     let path = |field: &str| section[field].as_str().filter(|text| !text.is_empty()).map(PathBuf::from);
-    let ca_file = path("CAFile");
-    let ca_path = path("CAPath")?;
-    let undecided = ca_file.as_ref().map(|ca_file| {
-        format!(
-            "Lictor trusts the CAs in {} besides those in {}, but Consul ignores ca_path beside ca_file. This command \
-             cannot read the files to compare them: remove ca_path, or run the check as the agent's user on its machine",
-            ca_path.display(),
-            ca_file.display()
-        )
-    });
     // Reading a pipe or a device could block.
-    if !ca_file.as_deref().map_or_else(|| ca_path.is_dir(), Path::is_file) {
-        return undecided;
-    }
-
-    let Ok(material) = Material::load(&Files { ca_file, ca_path: Some(ca_path), ..Files::default() }) else {
-        return undecided;
-    };
-    match material.ca_path_warning()? {
-        // The agent's user may be able to read more.
-        CaPathWarning::Damaged { cause, .. } if is_denied(cause) => undecided,
-        warning => warning.differs_from_consul().then(|| warning.to_string()),
-    }
-}
-
-fn is_denied(error: &Error) -> bool {
-    matches!(error, Error::Read { source, .. } if source.kind() == ErrorKind::PermissionDenied)
+    let ca_path = path("CAPath").filter(|ca_path| path("CAFile").is_none() && ca_path.is_dir())?;
+    let material = Material::load(&Files { ca_path: Some(ca_path), ..Files::default() }).ok()?;
+    material.ca_path_warning().map(ToString::to_string)
 }
 
 #[cfg(test)]
@@ -72,9 +48,9 @@ mod tests {
         }
 
         for (ca_file, ca_path, expected) in [
-            ("own/ca.pem", "own/other", Some("adds CAs")),
+            ("own/ca.pem", "own/other", None),
             ("", "own", Some("skips those in its subdirectories")),
-            ("remote.pem", "own", Some("cannot read the files")),
+            ("remote.pem", "own", None),
             ("own/ca.pem", "own", None),
             ("own/ca.pem", "absent", None),
             ("own/ca.pem", "", None),

@@ -4,7 +4,6 @@
 
 use lictor_agent::daemon::Interpretation;
 use lictor_core::config::Acl;
-use lictor_core::duration;
 use lictor_core::registrations::validation::is_set;
 use serde_json::Value;
 
@@ -75,7 +74,7 @@ pub(super) fn examine(theirs: &Value, report: &mut Report) {
     note(
         theirs["DevMode"] == true,
         "-dev",
-        "Lictor always runs a server, allows remote execution, logs at INFO and keeps the normal gossip timing",
+        "Lictor always runs a server, logs at INFO and keeps the normal gossip timing",
     );
     let mut listeners =
         ["HTTPAddrs", "HTTPSAddrs", "DNSAddrs"].into_iter().filter_map(|field| theirs[field].as_array()).flatten();
@@ -165,24 +164,13 @@ fn compare_acl(theirs: &Value, ours: &Acl, report: &mut Report) {
         && !primary.is_empty()
         && primary != own
     {
-        let why = format!("Consul uses {primary}, but Lictor would use {own}: acl_datacenter overrides this key");
+        let why = format!("Consul uses {primary}, but Lictor would use {own}: set this key to {primary}");
         report.problem(KIND, "primary_datacenter", why);
     }
     // Consul 1.8 removed the setting, and always enforces these rules.
     if !ours.enforced.version_8 && theirs["ACLEnforceVersion8"] != false {
-        let why = "operations on nodes, agents and sessions would need no token: set acl.enabled to true, and remove \
-                   this key";
+        let why = "operations on nodes, agents and sessions would need no token: remove this key";
         report.problem(KIND, "acl_enforce_version_8", why);
-    }
-
-    let policy_ttl = first(theirs, &["/ACLResolverSettings/ACLPolicyTTL", "/ACLPolicyTTL"]).as_str();
-    if let Some((theirs, ours)) = policy_ttl.and_then(duration::parse_positive).flatten().zip(ours.ttl)
-        && theirs < ours
-    {
-        let theirs = duration::format(theirs);
-        let ours = duration::format(ours);
-        let why = format!("policies would be cached as long as tokens, for {ours}: set this key to keep {theirs}");
-        report.note(KIND, "acl.policy_ttl", why);
     }
 }
 
@@ -230,7 +218,7 @@ mod tests {
             all
         };
         let enabled = "acl { enabled = true }";
-        let legacy = r#"acl_datacenter = "dc1""#;
+        let legacy = r#"acl_datacenter = "dc1" acl_enforce_version_8 = false"#;
         let problems = [
             (
                 "enable_agent_tls_for_checks",
@@ -290,12 +278,6 @@ mod tests {
                 r#"recursors = ["127.0.0.2"]"#,
                 json!({ "DNSRecursors": ["127.0.0.3", "127.0.0.2"] }),
                 json!({ "DNSRecursors": ["127.0.0.2"] }),
-            ),
-            (
-                "acl.policy_ttl",
-                r#"acl { enabled = true, token_ttl = "1h" }"#,
-                acl(json!({ "ACLPolicyTTL": "30s" })),
-                acl(json!({ "ACLResolverSettings": { "ACLPolicyTTL": "1h0m0s" } })),
             ),
             (
                 "watches",

@@ -134,7 +134,7 @@ impl Check {
             Err(cannot_start) => faults.push(cannot_start),
         }
 
-        match daemon::validate(&self.config_file, &self.config_format) {
+        match daemon::validate(&self.config_file, &self.config_format, None) {
             Ok(warnings) => {
                 for warning in warnings {
                     match faults.contains(&warning) {

@@ -128,9 +128,8 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
     }
     examine_raft_timing(config, report);
     if config["EnableLocalScriptChecks"] == false && config["EnableRemoteScriptChecks"] == false {
-        let why = "scripts over HTTP stay disabled on an imported data directory, unless the default policy is deny and \
-                   the caller has agent:write. An agent with an empty directory accepts them from its own user and \
-                   root. To disable all scripts, set this setting to false";
+        let why =
+            "Lictor runs the scripts in configuration files by default. To disable them, set this setting to false";
         report.note("setting", "enable_script_checks", why);
     }
     if is_on("/ACLsEnabled") && !is_on("/ACLEnableTokenPersistence") && !is_on("/ACLTokens/EnablePersistence") {

@@ -84,11 +84,6 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         }
         (false, _) => {
             let services = super::from_files(&args.files)?;
-            // Reject unknown keys. Otherwise a misspelled field, such as the port, would be ignored, and the registered
-            // service would be unusable.
-            if let Some(why) = services.iter().find_map(|service| service.unknown_key.as_ref()) {
-                return Err(CommandError(format!("Error: no service was registered: {}", one_line(why))));
-            }
             services.into_iter().map(|service| (service.name, service.body)).collect()
         }
     };

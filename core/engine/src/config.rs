@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use uuid::Uuid;
 
 use crate::api::acl::AgentToken;
-pub use crate::api::agent::ApiScripts;
+pub use crate::api::agent::ScriptChecks;
 use crate::api::agent::{Definitions, Execution, Settings};
 use crate::api::catalog::Meta;
 use crate::api::operator::Autopilot;
@@ -20,6 +20,7 @@ pub use crate::protocol::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 use crate::raft::{self, Configuration};
 use crate::rules::acl::Enforced;
 use crate::time::{Duration, Instant};
+use crate::trust::{Enforcement, PoolFacts, Stored, Trust};
 
 /// The value of the `build` gossip tag. Tools use this tag for version checks, so it gives the Consul version that
 /// Lictor is compatible with.
@@ -67,8 +68,12 @@ pub struct Config {
     pub gossip: Gossip,
     /// The settings for the WAN gossip pool, or `None` if this agent does not join that pool.
     pub wan: Option<Wan>,
-    /// The networks of the members that the agent gossips with.
+    /// The networks in which the agent's peers may be.
     pub networks: AllowedNetworks,
+    /// Whether the driver has certificates for connections between agents, and requires them of peers.
+    pub peer_tls: Enforcement,
+    /// Whether the driver binds all ports between agents to loopback addresses.
+    pub is_loopback: bool,
     /// The settings for this agent's services and checks.
     pub local: Local,
     /// The settings for remote execution.
@@ -124,7 +129,7 @@ pub struct Gossip {
     pub encryption: Encryption,
 }
 
-/// The networks in which the members of the gossip pools may be. An empty list allows every address.
+/// The networks that the operator has listed for the gossip pools. [`crate::trust`] has the defaults for empty lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AllowedNetworks {
@@ -224,11 +229,8 @@ impl Gossip {
 pub struct Local {
     /// The definitions in the configuration files.
     pub definitions: Definitions,
-    /// Whether checks may run commands.
-    pub script_checks: bool,
-    /// The policy for registering script checks through the API. It applies only if
-    /// [`script_checks`](Self::script_checks) is enabled.
-    pub api_scripts: ApiScripts,
+    /// The checks that may run commands.
+    pub script_checks: ScriptChecks,
     /// The base interval between full synchronizations with the catalog (one minute, as in Consul). A cluster of up to
     /// 128 agents uses the base interval. Each doubling of the cluster size adds one more base interval. Zero disables
     /// synchronization entirely, for example in tests that count an agent's messages.
@@ -276,8 +278,7 @@ impl Default for Local {
     fn default() -> Self {
         Self {
             definitions: Definitions::default(),
-            script_checks: true,
-            api_scripts: ApiScripts::default(),
+            script_checks: ScriptChecks::default(),
             sync_interval: Duration::from_secs(60),
             output_interval: Duration::from_secs(300),
             min_interval: Duration::from_secs(1),
@@ -302,6 +303,30 @@ impl Config {
     pub fn check(&self) -> Result<(), gossip::BadIdentity> {
         self.identity().check()?;
         self.wan_identity().map_or(Ok(()), |identity| identity.check())
+    }
+
+    /// Returns the rules for the peers of an agent with this configuration and this data directory.
+    #[must_use]
+    pub fn trust(&self, stored: Stored) -> Trust {
+        let encryption = &self.gossip.encryption;
+        let key = |has_keyring| Enforcement::new(has_keyring || encryption.key.is_some(), encryption.verify_incoming);
+        let founders =
+            self.bootstrap.as_ref().map_or(self.gossip.bootstrap_expect as usize, |first| first.servers.len());
+        // A server that has no log and founds no cluster can only wait for another server.
+        let expects_servers = stored.has_servers || founders > 1 || founders == 0 && !stored.has_log;
+        let is_secondary = self.acl.datacenter.as_ref().is_some_and(|primary| *primary != self.datacenter);
+        let expects_remote = |wan: &Wan| stored.has_remote_servers || is_secondary || !wan.retry.join.is_empty();
+        Trust {
+            needs_reason: self.server && self.acl.is_on() && self.acl.by_default == DefaultPolicy::Deny,
+            is_loopback: self.is_loopback,
+            tls: self.peer_tls,
+            lan: PoolFacts { key: key(stored.has_lan_keyring), listed: self.networks.lan.clone(), expects_servers },
+            wan: PoolFacts {
+                key: key(stored.has_wan_keyring),
+                listed: self.networks.wan.clone(),
+                expects_servers: self.wan.as_ref().is_some_and(expects_remote),
+            },
+        }
     }
 
     /// Returns the wall-clock time as a duration since 1970, if the driver provided the start time.
@@ -399,6 +424,8 @@ impl Config {
             gossip: Gossip::new(gossip, &datacenter),
             wan: None,
             networks: AllowedNetworks::default(),
+            peer_tls: Enforcement::Off,
+            is_loopback: false,
             datacenter,
             datacenter_id: None,
             local: Local::default(),
@@ -507,12 +534,6 @@ impl Acl {
             AgentToken::ConfigFileRegistration => &mut self.config_file_token,
         };
         *token = (!secret.is_empty()).then(|| secret.to_owned());
-    }
-
-    /// Returns whether registering a check requires permission for the check's service or node.
-    #[must_use]
-    pub fn guards_checks(&self) -> bool {
-        self.is_on() && self.enforced.version_8 && self.by_default == DefaultPolicy::Deny
     }
 
     /// Returns whether access control is enabled.
@@ -688,11 +709,8 @@ impl crate::api::agent::Reloadable {
             exec_commands: config.exec.commands.clone(),
             dns_recursors: config.settings.dns_recursors.clone(),
             rate_limits: config.limits.rates,
-            execution: Some(Execution {
-                remote_exec: config.exec.enabled,
-                script_checks: config.local.script_checks,
-                api_scripts: config.local.api_scripts,
-            }),
+            execution: Some(Execution { remote_exec: config.exec.enabled, script_checks: config.local.script_checks }),
+            peer_tls: Some(config.peer_tls),
             next_definitions: None,
         }
     }

@@ -15,6 +15,7 @@
 //! The agent itself holds back any output that must wait, such as a vote that is not yet on disk or a reply that needs
 //! a quorum.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -193,6 +194,20 @@ pub enum Input {
     Backlog(bool),
     /// The settings for all checks. A driver sends them before the first poll, and after a reload.
     CheckSettings(crate::services::check_run::CheckSettings),
+    /// The TLS settings that concern the servers' name. A driver with TLS sends them before any other input, and after a
+    /// reload.
+    ServerName(NameSettings),
+}
+
+/// The TLS settings from which an agent decides whether servers must prove the name `server.<datacenter>.<domain>`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NameSettings {
+    /// The domain in that name, in lowercase and without a trailing dot.
+    pub domain: String,
+    /// Whether this agent's certificate has the name, or `None` if no connection between agents must use TLS.
+    pub has_name: Option<bool>,
+    /// Whether `verify_server_hostname` is explicitly false.
+    pub is_disabled: bool,
 }
 
 impl From<Packet> for Input {
@@ -269,6 +284,10 @@ pub enum Output {
     /// Sets the gossip keys that the driver uses to authenticate connections between agents. The initial keys come from
     /// [`Agent::gossip`](crate::agent::Agent::gossip).
     Authenticate(Encryption),
+    /// Sets the datacenters whose servers must prove their name, unless `verify_server_hostname` is explicit. This applies
+    /// to all later messages. The initial set comes from
+    /// [`Agent::verified_datacenters`](crate::agent::Agent::verified_datacenters).
+    VerifyServers(BTreeSet<String>),
     /// Resolves a host name; answered by [`Input::Resolved`].
     Resolve {
         /// The host name.

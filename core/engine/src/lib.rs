@@ -21,6 +21,7 @@
 //! | [`migration`] | the import of a Consul agent's data directory |
 //! | [`backup`] | scheduled snapshots for backups |
 //! | [`identity`] | the IDs of a cluster, refusals of other clusters, and readiness |
+//! | [`trust`] | the hosts that an agent accepts as peers |
 //! | [`protocol`] | versions of messages and log entries |
 //!
 //! | the API | |
@@ -99,6 +100,7 @@ mod services;
 pub mod spelling;
 mod state;
 pub mod status;
+pub mod trust;
 
 // These are the public paths. Code inside the crate imports each module through its folder.
 pub use disk::{file, state_file, wal};

@@ -43,7 +43,7 @@ impl Gossip {
 
     /// Handles a claim about a member. For a suspect or dead claim, `from` is the member that makes the accusation.
     pub(super) fn handle_claim(&mut self, name: &Name, claim: &Claim, from: &Name) {
-        if claim.profile.as_ref().is_some_and(|profile| self.allowlist.rejects(self.now, profile.address)) {
+        if claim.profile.as_ref().is_some_and(|profile| self.allowlist.rejects_member(self.now, profile, claim.state)) {
             return;
         }
         let known = self.members.get(name).map_or(Incarnation(0), |member| member.incarnation);

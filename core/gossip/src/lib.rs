@@ -124,7 +124,7 @@
 //! | `unseen` | saved members that have not been seen since a restart |
 //! | [`conflict`], [`ids`] | duplicate names and IDs |
 //! | [`boundary`] | pools that have the same name |
-//! | `allowlist` | the networks in which members may be |
+//! | `allowlist` | the networks in which members may be, and the tags that they may not have |
 //! | [`coordinate`], [`vivaldi`] | network coordinates |
 //!
 //! # Not included
@@ -164,7 +164,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use allowlist::Allowlist;
-pub use allowlist::Network;
+pub use allowlist::{Admission, Network, Networks, Outsider, is_private};
 #[doc(inline)]
 pub use awareness::Awareness;
 use boundary::Boundary;

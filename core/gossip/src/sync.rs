@@ -155,7 +155,7 @@ impl Gossip {
         let seq = self.exchange_seq();
         self.exchanges.insert(seq, Exchange { to, is_join, incarnation: self.members[&self.name].incarnation });
         if self.allowlist.rejects(self.now, to) {
-            let reason = "the address is outside the networks that are allowed for gossip".to_owned();
+            let reason = self.allowlist.admission.outside_reason.to_owned();
             return self.exchange_failed(seq, JoinError::Unreachable(reason));
         }
         self.timers.set(Due::Exchange(seq), self.now + self.options.push_pull_timeout);
@@ -271,7 +271,7 @@ impl Gossip {
     }
 
     fn merge_record(&mut self, state: &PushPull, record: &Record) {
-        if self.allowlist.rejects(self.now, record.profile.address)
+        if self.allowlist.rejects_member(self.now, &record.profile, record.state)
             || record.name != self.name && self.boundary.excludes(&record.profile)
         {
             return;

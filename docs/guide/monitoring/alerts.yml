@@ -178,8 +178,3 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The catalog lacks changes to the services or checks of {{ $labels.instance }}"
-      - alert: LictorScriptsOpen
-        expr: lictor_scripts_open == 1
-        labels: { severity: warning }
-        annotations:
-          summary: "Every local user can run commands as the agent {{ $labels.instance }}"

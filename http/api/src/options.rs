@@ -6,7 +6,6 @@ use std::time::SystemTime;
 
 use lictor_core::id::PeerId;
 use lictor_core::identity::NotReady;
-use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value};
 
 use crate::restrictions::Restrictions;
@@ -26,8 +25,6 @@ pub struct Options {
     pub restrictions: Restrictions,
     /// The path at which the web UI is served besides `/ui/`.
     pub ui_path: Option<UiPath>,
-    /// Whether clients on other machines may register checks that run programs.
-    pub remote_scripts: bool,
     /// Whether responses use the WAN addresses for nodes of other datacenters (`translate_wan_addrs`).
     pub translates_addresses: bool,
     /// The limit on connections from one address, as reported by `/v1/agent/self`.
@@ -46,14 +43,6 @@ impl Options {
     pub fn new(datacenter: impl Into<String>) -> Self {
         Self { datacenter: datacenter.into(), ..Self::default() }
     }
-
-    pub(crate) fn allows_remote_scripts(&self) -> bool {
-        self.process.as_ref().and_then(|process| process.allows_remote_scripts()).unwrap_or(self.remote_scripts)
-    }
-
-    pub(crate) fn command_policy(&self) -> Option<CommandPolicy> {
-        self.process.as_ref()?.command_policy()
-    }
 }
 
 /// A source of information about the process that runs the agent. The engine does not have this information.
@@ -67,16 +56,6 @@ pub trait Process: fmt::Debug + Send + Sync {
     /// Returns additional sections for `Stats`.
     fn statistics(&self) -> Map<String, Value> {
         Map::new()
-    }
-
-    /// Returns the current value of [`Options::remote_scripts`], or `None` if the value never changes.
-    fn allows_remote_scripts(&self) -> Option<bool> {
-        None
-    }
-
-    /// Returns the current rules for requests that run commands, or `None` if all local users are trusted alike.
-    fn command_policy(&self) -> Option<CommandPolicy> {
-        None
     }
 
     /// Returns the release that a server runs, according to the agent's latest view.

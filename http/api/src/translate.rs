@@ -7,21 +7,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, FORWARDED, VIA};
+use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
-use lictor_core::api::agent::CheckDefinition;
 use lictor_core::api::{self, Call};
-use lictor_core::registrations::{CommandPolicy, LocalUser};
 
 use crate::cross_origin::{self, Listener, Sender};
 use crate::endpoints::agent::ready;
 use crate::endpoints::{mesh, openapi};
-use crate::form::{ApiCall, Form, Parsed, Route, ServerTask, Unparsed};
+use crate::form::{ApiCall, Form, Parsed, Route, Unparsed};
 use crate::options::Options;
 use crate::params::Params;
 use crate::question::Question;
 use crate::response::{self, HttpResponse, Refusal, RefusedBrowser};
+use crate::restrictions::BLOCKED;
 use crate::routes::{self, Found};
 use crate::ui_path::UiPath;
 use crate::{path, read_params};
@@ -37,8 +36,6 @@ const CROSS_ORIGIN: &str =
     "Cross-origin requests are not allowed unless the origin's host is listed in http_allowed_hosts";
 const HOST_NOT_ALLOWED: &str = "Browsers must reach this agent by its IP address, by one of its names in the cluster's DNS, or by a host name that \
     is listed in http_allowed_hosts";
-const REMOTE_SCRIPT: &str = "Script checks can only be registered from the agent's own machine: set \
-    enable_script_checks to allow remote registration";
 const READ_ONLY: &str =
     "write requests from a browser must identify their origin: use a non-browser HTTP client to write";
 
@@ -46,15 +43,14 @@ const READ_ONLY: &str =
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
     ip: Option<IpAddr>,
-    is_local: bool,
     listener: Listener,
 }
 
 impl Peer {
-    /// Creates a peer with an optional IP address. `is_local` is true if the client runs on the agent's machine.
+    /// Creates a peer with an optional IP address.
     #[must_use]
-    pub const fn new(ip: Option<IpAddr>, is_local: bool) -> Self {
-        Self { ip, is_local, listener: Listener::Other }
+    pub const fn new(ip: Option<IpAddr>) -> Self {
+        Self { ip, listener: Listener::Other }
     }
 
     /// States whether the connection uses TLS. Browsers behind an HTTPS proxy may use any host name, but only on a
@@ -67,7 +63,7 @@ impl Peer {
     /// Creates a peer that runs on the agent's machine and has no IP address.
     #[must_use]
     pub const fn local() -> Self {
-        Self::new(None, true)
+        Self::new(None)
     }
 }
 
@@ -118,20 +114,6 @@ pub struct Routed<'r> {
     name: &'r [u8],
     /// The query parameters.
     pub params: Params<'r>,
-    user: LocalUser,
-}
-
-impl Routed<'_> {
-    /// Names the user that owns the client's end of the connection. A relayed request keeps an unknown user, because
-    /// the connection belongs to the proxy, or to an agent that runs another user's HTTP check.
-    pub fn set_user(&mut self, user: LocalUser) {
-        let headers = &self.head.headers;
-        let is_relayed =
-            headers.contains_key(VIA) || headers.contains_key(FORWARDED) || headers.contains_key("x-forwarded-for");
-        if !is_relayed {
-            self.user = user;
-        }
-    }
 }
 
 /// The result of [`Api::translate`].
@@ -269,6 +251,10 @@ impl Api {
             return refuse(refusal);
         }
         let standard = head.standard_path(decoded);
+        // A snapshot holds all keys. With access control, it needs a token that may manage the cluster.
+        if *standard == *b"/v1/snapshot" && self.options.acl_datacenter.is_none() && restrictions.blocks_folder(b"") {
+            return refuse(forbidden(BLOCKED));
+        }
         check(&standard).map_or_else(refuse, |()| Ok(standard))
     }
 
@@ -285,7 +271,7 @@ impl Api {
             Found::Route(route, name) => {
                 let params = Params::parse(head.query());
                 match mesh::check_scope(route, &params, &head.headers) {
-                    Ok(()) => return Ok(Routed { head, route, name, params, user: LocalUser::Unknown }),
+                    Ok(()) => return Ok(Routed { head, route, name, params }),
                     Err(refusal) => refusal.into_response(),
                 }
             }
@@ -342,27 +328,6 @@ impl Api {
         })
     }
 
-    /// Returns whether the server must call [`Routed::set_user`] before it proceeds with a parsed request. Only requests
-    /// that run commands depend on the user.
-    #[must_use]
-    #[inline]
-    pub fn needs_user(&self, parsed: &Parsed) -> bool {
-        let runs_commands = match parsed {
-            Parsed::Call(call) => CommandPolicy::concerns(&call.request),
-            Parsed::Server(_, task) => matches!(task, ServerTask::StartJob),
-        };
-        runs_commands && self.options.command_policy().is_some_and(CommandPolicy::needs_user)
-    }
-
-    /// Checks that the client's user may start a task.
-    ///
-    /// # Errors
-    /// Fails if the task runs commands, and the [`CommandPolicy`] refuses the user.
-    pub fn admit_task(&self, routed: &Routed<'_>, task: &ServerTask) -> Result<(), Refusal> {
-        let policy = matches!(task, ServerTask::StartJob).then(|| self.options.command_policy()).flatten();
-        policy.map_or(Ok(()), |policy| policy.admit_job(routed.user).map_err(forbidden))
-    }
-
     /// Completes a parsed call with the token, the filter and the other parameters that all endpoints share. If the
     /// resulting question has a filter expression, the caller must call [`validate`](Question::validate).
     ///
@@ -370,21 +335,13 @@ impl Api {
     /// Fails if this client may not make the call, or a parameter is invalid.
     #[inline]
     pub fn question(&self, routed: &Routed<'_>, call: ApiCall) -> Result<Question, Refusal> {
-        let Routed { head, route, name, params, user } = routed;
+        let Routed { head, route, name, params } = routed;
         let ApiCall { mut request, datacenter, shape } = call;
         if let Some(address) = head.peer.ip {
             request.name_client(address);
         }
         if head.sender == Sender::Browser && cross_origin::changes_state(&request) {
             return Err(forbidden(READ_ONLY));
-        }
-        if !head.peer.is_local && runs_programs(&request) && !self.options.allows_remote_scripts() {
-            return Err(forbidden(REMOTE_SCRIPT));
-        }
-        if CommandPolicy::concerns(&request)
-            && let Some(policy) = self.options.command_policy()
-        {
-            policy.admit(&mut request, *user).map_err(forbidden)?;
         }
         if !self.options.restrictions.is_empty() {
             self.options.restrictions.check_objects(&request)?;
@@ -445,19 +402,6 @@ pub(crate) fn is_write(method: &Method, path: &[u8]) -> bool {
     // A change stream uses `POST` only to carry its selectors.
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) && path != b"/v1/changes"
         || matches!(routes::find(method, path), Found::Route(route, _) if !route.has(&Method::GET))
-}
-
-/// Returns whether the request registers a check that runs a program on the agent's machine, either directly or in a
-/// container.
-fn runs_programs(request: &api::Request) -> bool {
-    let runs = |check: &CheckDefinition| !check.script.is_empty() || !check.args.is_empty();
-    match request {
-        api::Request::Agent(api::agent::Request::RegisterCheck(check)) => runs(check),
-        api::Request::Agent(
-            api::agent::Request::RegisterService(service) | api::agent::Request::ReplaceService(service),
-        ) => service.checks.iter().any(runs),
-        _ => false,
-    }
 }
 
 fn forbidden(why: &'static str) -> Refusal {

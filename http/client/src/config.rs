@@ -28,8 +28,8 @@ pub struct Config {
     pub skip_verify: bool,
     /// `CONSUL_CACERT`: a file of CA certificates to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
-    /// `CONSUL_CAPATH`: a directory of such files. Without `ca_file`, it may also be a file, and its subdirectories are
-    /// read if its top level has no certificate. Beside `ca_file`, it is ignored if it is unusable.
+    /// `CONSUL_CAPATH`: a directory of such files, or one such file. Its subdirectories are read if its top level has no
+    /// certificate. It is ignored beside `ca_file`.
     pub ca_path: Option<PathBuf>,
     /// `CONSUL_CLIENT_CERT`: the certificate to present.
     pub client_cert: Option<PathBuf>,

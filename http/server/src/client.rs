@@ -18,7 +18,6 @@ use tokio::time::{Sleep, sleep};
 use crate::long_heads::HeadBuffer;
 use crate::memory::Pool;
 use crate::request_line::{MAX_URL_BYTES, RequestLines};
-use crate::socket_owner::Owner;
 
 /// Returns the time for the phases of connections.
 pub(crate) fn now() -> Duration {
@@ -35,8 +34,6 @@ pub(crate) struct Client {
     pub(crate) ip: Option<IpAddr>,
     /// Whether the client is on the same machine as the server.
     pub(crate) is_local: bool,
-    /// The evidence for the client's user.
-    pub(crate) owner: Owner,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
     /// The phase by which the connection limit decides whether the connection may be evicted.
@@ -105,13 +102,12 @@ impl Client {
         self.has_closed.load(Ordering::Relaxed)
     }
 
-    fn new(name: String, ip: Option<IpAddr>, is_local: bool, owner: Owner) -> Self {
+    fn new(name: String, ip: Option<IpAddr>, is_local: bool) -> Self {
         let (has_large_response, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
         Self {
             name,
             ip,
             is_local,
-            owner,
             is_encrypted: false,
             activity: Activity::default(),
             has_large_response,
@@ -125,16 +121,15 @@ impl Client {
     }
 
     /// Creates the state for a TCP connection from `from` to the local address `to`.
-    pub(crate) fn of_tcp(from: SocketAddr, to: Option<SocketAddr>) -> Self {
+    pub(crate) fn of_tcp(from: SocketAddr, to: Option<IpAddr>) -> Self {
         let ip = from.ip().to_canonical();
-        let is_local = ip.is_loopback() || to.is_some_and(|to| to.ip().to_canonical() == ip);
-        let owner = to.filter(|_| is_local).map_or(Owner::Unknown, |server| Owner::Tcp { client: from, server });
-        Self::new(from.to_string(), Some(ip), is_local, owner)
+        let is_local = ip.is_loopback() || to.is_some_and(|to| to.to_canonical() == ip);
+        Self::new(from.to_string(), Some(ip), is_local)
     }
 
     /// Creates the state for a Unix socket or in-process connection.
-    pub(crate) fn of_unix(path: String, owner: Owner) -> Self {
-        Self::new(path, None, true, owner)
+    pub(crate) fn of_unix(path: String) -> Self {
+        Self::new(path, None, true)
     }
 
     /// Counts a request as in progress until the returned guard is dropped.
@@ -366,9 +361,7 @@ mod tests {
 
     #[test]
     fn clients_on_the_same_machine_are_local() {
-        let client = |from: &str, to: &str| {
-            Client::of_tcp(from.parse().unwrap(), to.parse().ok().map(|ip| SocketAddr::new(ip, 2)))
-        };
+        let client = |from: &str, to: &str| Client::of_tcp(from.parse().unwrap(), to.parse().ok());
         assert!(client("127.0.0.5:1", "127.0.0.1").is_local);
         assert!(client("10.0.0.1:1", "10.0.0.1").is_local && client("[::ffff:10.0.0.1]:1", "10.0.0.1").is_local);
         assert!(!client("10.0.0.2:1", "10.0.0.1").is_local && !client("[2001:db8::1]:1", "::").is_local);
@@ -379,7 +372,7 @@ mod tests {
         let stall = Duration::from_secs(30);
         for (is_large, outcome) in [(false, None), (true, Some(io::ErrorKind::TimedOut))] {
             let (stream, _unread) = tokio::io::duplex(16);
-            let client = Arc::new(Client::of_unix("test".to_owned(), Owner::Unknown));
+            let client = Arc::new(Client::of_unix("test".to_owned()));
             if is_large {
                 client.note_large_answer();
             }

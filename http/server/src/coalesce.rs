@@ -560,7 +560,7 @@ mod tests {
     }
 
     fn client() -> Client {
-        Client::of_unix("test".to_owned(), crate::socket_owner::Owner::Unknown)
+        Client::of_unix("test".to_owned())
     }
 
     async fn body(response: HttpResponse) -> Bytes {

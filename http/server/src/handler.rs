@@ -84,7 +84,6 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
     let mut api = lictor_api::Options::new(&options.datacenter);
     api.acl_datacenter.clone_from(&options.acl_datacenter);
     api.allowed_hosts.clone_from(&options.allowed_hosts);
-    api.remote_scripts = options.remote_scripts;
     api.restrictions = options.restrictions.clone();
     api.ui_path.clone_from(&hooks.ui_path);
     api.translates_addresses = options.translates_addresses;
@@ -155,7 +154,7 @@ impl Handler {
             length: text(&CONTENT_LENGTH).and_then(|length| length.parse().ok()),
             expects_continue: text(&EXPECT).is_some_and(|expect| expect.eq_ignore_ascii_case("100-continue")),
         };
-        let head = self.api.head(parts, Peer::new(client.ip, client.is_local).with_tls(client.is_encrypted));
+        let head = self.api.head(parts, Peer::new(client.ip).with_tls(client.is_encrypted));
         Arrival { head, announced, client }
     }
 
@@ -232,7 +231,7 @@ impl Handler {
         if let Some(ui) = self.ui.as_ref().filter(|_| ui::is_ui_request(&path, &head.headers)) {
             return Box::pin(visit(ui, arrival, &path, body, memory)).await;
         }
-        let mut routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
+        let routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
         *found = Some(routed.route);
         if let Some(response) = self.api.probe(&routed) {
             return Ok(response::of(response));
@@ -244,14 +243,9 @@ impl Handler {
             let parser = if is_large { Some(memory.memory().await.parsers.acquire().await) } else { None };
             let parsed = self.api.parse(&routed, read.take(), &|remarks| self.remarks.log(remarks));
             drop(parser);
-            if parsed.as_ref().is_ok_and(|parsed| self.api.needs_user(parsed)) {
-                let user = Box::pin(client.owner.user()).await;
-                routed.set_user(user);
-            }
             let limits = match parsed {
                 Ok(Parsed::Call(call)) => break self.api.question(&routed, call).map_err(Refusal::into_response)?,
                 Ok(Parsed::Server(permission, task)) => {
-                    self.api.admit_task(&routed, &task).map_err(Refusal::into_response)?;
                     let (context, params, header_token) = (&self.context, &routed.params, head.token.as_deref());
                     let mut exchange =
                         Exchange { context, params, header_token, client, announced: *announced, body, memory };

@@ -12,7 +12,6 @@ use lictor_api::UiPath;
 use lictor_core::api::Error;
 use lictor_core::id::{Index, PeerId};
 use lictor_core::identity::NotReady;
-use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value, json};
 use tracing::Level;
 
@@ -34,7 +33,6 @@ type Readiness = dyn Fn() -> Result<(), NotReady> + Send + Sync;
 type CurrentIndex = dyn Fn() -> Option<Index> + Send + Sync;
 type Release = dyn Fn(PeerId) -> Option<String> + Send + Sync;
 type Switch = dyn Fn() -> bool + Send + Sync;
-type Commands = dyn Fn() -> CommandPolicy + Send + Sync;
 type HostName = dyn Fn(&str) -> BoxFuture<'static, Result<bool, Error>> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
@@ -53,8 +51,6 @@ pub struct Hooks {
     release: Option<Arc<Release>>,
     host_name: Option<Arc<HostName>>,
     remote_exec: Option<Arc<Switch>>,
-    remote_scripts: Option<Arc<Switch>>,
-    commands: Option<Arc<Commands>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
     pub(crate) memory_limit: Option<u64>,
     pub(crate) ui_path: Option<UiPath>,
@@ -161,19 +157,6 @@ impl Hooks {
         Self { remote_exec: Some(Arc::new(is_allowed)), ..self }
     }
 
-    /// Sets a callback that overrides [`Options::remote_scripts`](crate::Options::remote_scripts) for each request.
-    #[must_use]
-    pub fn on_remote_scripts(self, is_allowed: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self { remote_scripts: Some(Arc::new(is_allowed)), ..self }
-    }
-
-    /// Sets the callback that returns the current rules for requests that run commands. Without it, the server does not
-    /// distinguish between the users of its machine.
-    #[must_use]
-    pub fn on_command_policy(self, policy: impl Fn() -> CommandPolicy + Send + Sync + 'static) -> Self {
-        Self { commands: Some(Arc::new(policy)), ..self }
-    }
-
     /// Sets the callback that decides whether a host name belongs to this agent. It is called if a browser uses a name
     /// that is not in [`Options::allowed_hosts`](crate::Options::allowed_hosts).
     #[must_use]
@@ -243,14 +226,6 @@ impl lictor_api::Process for Hooks {
 
     fn statistics(&self) -> Map<String, Value> {
         self.statistics.as_ref().map_or_default(|sections| sections())
-    }
-
-    fn allows_remote_scripts(&self) -> Option<bool> {
-        self.remote_scripts.as_ref().map(|is_allowed| is_allowed())
-    }
-
-    fn command_policy(&self) -> Option<CommandPolicy> {
-        self.commands.as_ref().map(|policy| policy())
     }
 
     fn release_of(&self, server: PeerId) -> Option<String> {

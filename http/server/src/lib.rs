@@ -20,7 +20,7 @@
 //! | `revocation` | closing a stream when its token loses the required permission |
 //! | `hooks`, `served`, `backend`, `options` | the interface to the host process and the agent |
 //! | `audit` | writing audit log records |
-//! | `client`, `request_line`, `long_heads`, `socket_owner` | per-connection I/O, and the user of a connection |
+//! | `client`, `request_line`, `long_heads` | per-connection I/O |
 //! | `memory`, `response` | the memory pools, and responses in warp's body type |
 
 mod audit;
@@ -48,7 +48,6 @@ mod response;
 mod revocation;
 mod served;
 pub mod server;
-mod socket_owner;
 mod ui;
 mod unknown_tokens;
 mod warnings;

@@ -17,7 +17,6 @@ use tokio_util::either::Either;
 use tracing::{info, warn};
 
 use crate::client::Client;
-use crate::socket_owner::Owner;
 
 /// The buffer size of an in-process connection.
 const PIPE_BYTES: usize = 64 << 10;
@@ -147,18 +146,15 @@ impl Listener {
                 // Without `TCP_NODELAY`, small responses wait for the client's delayed ACK. An error means that the
                 // connection is already closed, which the server detects when it serves the connection.
                 let _ = stream.set_nodelay(true);
-                let to = stream.local_addr().ok();
+                let to = stream.local_addr().ok().map(|to| to.ip());
                 Ok((Either::Left(stream), Client::of_tcp(from, to)))
             }
             Socket::Unix(listener, file) => {
                 let (stream, _) = listener.accept().await?;
-                let owner = stream.peer_cred().map_or(Owner::Unknown, |peer| Owner::Id(peer.uid()));
-                Ok((Either::Right(Box::new(stream)), Client::of_unix(file.path.display().to_string(), owner)))
+                Ok((Either::Right(Box::new(stream)), Client::of_unix(file.path.display().to_string())))
             }
             Socket::Within(accepted) => match accepted.lock().await.recv().await {
-                Some(stream) => {
-                    Ok((Either::Right(Box::new(stream)), Client::of_unix("this process".to_owned(), Owner::Process)))
-                }
+                Some(stream) => Ok((Either::Right(Box::new(stream)), Client::of_unix("this process".to_owned()))),
                 // All connectors have been dropped.
                 None => std::future::pending().await,
             },

@@ -42,8 +42,6 @@ pub struct Options {
     pub tls: TlsSettings,
     /// Headers that are added to every response.
     pub response_headers: Vec<(String, String)>,
-    /// Whether clients on other machines may register script checks.
-    pub remote_scripts: bool,
     /// Whether nodes of remote datacenters are shown with their WAN addresses (`translate_wan_addrs`).
     pub translates_addresses: bool,
     /// Whether the remote execution endpoint `/v1/exec` is enabled.
@@ -70,7 +68,6 @@ impl Default for Options {
             restrictions: Restrictions::default(),
             tls: TlsSettings::default(),
             response_headers: Vec::new(),
-            remote_scripts: false,
             translates_addresses: false,
             remote_exec: false,
             spool: std::env::temp_dir(),

@@ -128,8 +128,8 @@ impl Client {
         let key = crate::tls::generate_key().map_err(|error| format!("cannot generate a key: {error}"))?;
         let answer = self.exchange(server, key.public_key_raw()).await.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-                "the server closed the connection: check that it has auto_encrypt.allow_tls set, together with \
-                 verify_server_hostname"
+                "the server closed the connection: check that it has auto_encrypt.allow_tls set, and that \
+                 verify_server_hostname is not false"
                     .to_owned()
             }
             _ => explain(&error).unwrap_or_else(|| describe(&error)),

@@ -158,12 +158,6 @@ impl Client {
                 .map_err(|_| "the URL's host is not a valid Host header value".to_owned())?,
         };
         request.headers_mut().insert(header::HOST, host);
-        // An agent trusts connections from its own user, but any user may have registered this check. The header makes
-        // the receiving agent treat the caller as unknown. Percent-encoding can hide the API's prefix.
-        let path = request.uri().path();
-        if !step.body.is_empty() && (path.starts_with("/v1/") || path.contains('%')) {
-            request.headers_mut().append(header::VIA, HeaderValue::from_static("1.1 lictor"));
-        }
         if let Some(value) = proxy.and_then(credentials) {
             request.headers_mut().insert(header::PROXY_AUTHORIZATION, value);
         }

@@ -3,7 +3,7 @@
 //! frame.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
@@ -15,6 +15,7 @@ use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 use lictor_core::log_text::RATE_LIMITED;
 use lictor_core::rpc::Envelope;
+use lictor_core::trust::Rejection;
 use lictor_core::wire::{Content, Malformed};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -36,7 +37,7 @@ use crate::descriptors::Share;
 use crate::event::Event;
 use crate::gossip::Pool;
 use crate::refusals::Refusals;
-use crate::tls::{self, PeerIdentity};
+use crate::tls;
 
 /// The length of the accept queue. It must be long because all client agents connect at the same time after a leader
 /// change.
@@ -79,8 +80,10 @@ impl Listening {
     }
 }
 
-/// The limits on concurrent connections, in total and per IP address.
+/// The limits on a listener's connections: their sources, and their number in total and per IP address.
 pub(crate) struct Limits {
+    /// The test that a new connection's source address must pass.
+    pub(crate) check_source: Box<dyn Fn(IpAddr) -> Result<(), Rejection> + Send + Sync>,
     pub(crate) all: usize,
     pub(crate) per_address: AddressLimit,
     /// The listener's share of the file descriptors. The total limit `all` is derived from this share.
@@ -96,6 +99,7 @@ impl Limits {
     /// Returns the limits of a gossip port.
     pub(super) fn new(all: usize, per_address: Option<usize>) -> Self {
         Self {
+            check_source: Box::new(|_| Ok(())),
             all,
             per_address: AddressLimit::new(per_address),
             share: Share::Lan,
@@ -127,6 +131,10 @@ async fn accept(listener: TcpListener, receiver: Arc<Receiver>, limits: Limits, 
         match accepted {
             Ok((stream, from)) => {
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+                if let Err(why) = (limits.check_source)(from.ip()) {
+                    refusals.note(from, format_args!("{why}"));
+                    continue;
+                }
                 let slot = limits.server_port.as_ref().map(|port| port.admit(from.ip()));
                 if slot.as_ref().map_or(connections.len() >= limits.all, Option::is_none) {
                     refusals.note(from, format_args!("{full}"));
@@ -219,7 +227,7 @@ impl Connection {
             Ok(Ok(1)) if first[0] == tls::HELLO => Box::pin(self.receive_encrypted(stream)).await,
             Ok(Ok(1)) if first[0] == tls::KEYED => Box::pin(self.receive_keyed(stream)).await,
             Ok(Ok(1)) if first[0] == ENTRANCE => Box::pin(self.receive_certificate_request(stream)).await,
-            Ok(Ok(1)) => Box::pin(self.read(&mut WatchedStream::new(stream), Peer::new(PeerIdentity::Unknown))).await,
+            Ok(Ok(1)) => Box::pin(self.read(&mut WatchedStream::new(stream), Peer::unknown())).await,
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!("lost a connection from {}: {error}", self.from),
             Err(_) => tracing::debug!("closed a connection from {}: no data received for {TIMEOUT:?}", self.from),
@@ -238,9 +246,9 @@ impl Connection {
         };
         match Box::pin(tls::accept(acceptor, WatchedStream::new(stream))).await {
             Ok(mut stream) => {
-                let sender = tls.identity(stream.get_ref().1.peer_certificates());
-                tracing::debug!("{sender} connected from {from} over TLS");
-                self.read(&mut stream, Peer::new(sender)).await;
+                let sender = Peer::certified(tls, stream.get_ref().1.peer_certificates());
+                tracing::debug!("{} connected from {from} over TLS", sender.identity);
+                self.read(&mut stream, sender).await;
             }
             Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {from}: {why}"),
         }
@@ -262,7 +270,7 @@ impl Connection {
         match Box::pin(self.receiver.protection.keys.accept(WatchedStream::new(stream))).await {
             Ok((mut stream, key)) => {
                 tracing::debug!("a peer connected from {} and authenticated with a gossip key", self.from);
-                self.read(&mut stream, Peer { identity: PeerIdentity::Member, key: Some(key) }).await;
+                self.read(&mut stream, Peer::keyed(key)).await;
             }
             Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {}: {why}", self.from),
         }
@@ -341,7 +349,7 @@ impl Connection {
                             claim = Some(port.return_paths.claim(envelope.address, claimant));
                         }
                     }
-                    Input::Packet(packet)
+                    Input::Packet(packet.received_from(self.from.ip()))
                 }
                 // Gossip has its own encryption, so the TLS requirements do not apply to it.
                 Content::Gossip(bytes) => self.receiver.pool.input(Received::Stream { from: self.from, bytes }),

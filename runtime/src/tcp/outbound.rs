@@ -1,7 +1,7 @@
 //! Manages outbound peer connections. Each destination has a *lane*: a bounded queue and a task that maintains one
 //! connection. Idle lanes are closed and removed, because servers join, leave and change addresses.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -31,7 +31,7 @@ use super::window::WatchedStream;
 use crate::descriptors::Share;
 use crate::event::Event;
 use crate::source::Source;
-use crate::tls::{ALERT, PeerIdentity, PeerTls, Proof, Rejected, explain};
+use crate::tls::{ALERT, PeerTls, Proof, Rejected, explain};
 
 /// The maximum number of unsent bytes in the kernel's send buffer. It is kept small because an urgent message cannot
 /// overtake those bytes.
@@ -140,6 +140,13 @@ impl Peers {
         self.protection.keys.replace(encryption);
     }
 
+    /// Sets the datacenters whose servers must prove their name, for all later messages in both directions.
+    pub(crate) fn verify_servers(&self, datacenters: &BTreeSet<String>) {
+        if let Some(tls) = &self.protection.tls {
+            tls.verify_servers(datacenters);
+        }
+    }
+
     /// Wakes the tasks that have new frames to send. Waking them once per batch avoids a system call per message.
     pub(crate) fn flush(&mut self) {
         self.unflushed.drain(..).for_each(|queue| queue.arrived.notify_one());
@@ -156,11 +163,14 @@ impl Peers {
     }
 
     /// Queues a message for `address`. If the message is only for servers, the peer's certificate must first prove the
-    /// identity `of_servers`. This check applies only if `verify_server_hostname` is enabled.
+    /// identity `of_servers`. This check applies only if the servers of that datacenter are verified.
     fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, packet: &Packet) {
         let envelope = packet.envelope();
-        let must_be_server =
-            self.protection.tls.as_ref().is_some_and(PeerTls::verifies_servers) && is_for_servers(&envelope.body);
+        let is_verified = |tls: &PeerTls| match &of_servers {
+            Proof::ServerOf(datacenter) => tls.verifies_servers(wire::cluster_tag(datacenter)),
+            Proof::Server | Proof::Agent => tls.verifies_servers(tls.cluster_tag()),
+        };
+        let must_be_server = is_for_servers(&envelope.body) && self.protection.tls.as_ref().is_some_and(is_verified);
         let source = if matches!(of_servers, Proof::ServerOf(_)) { self.wan_source } else { self.lan_source };
         let to = Destination { address, source, proof: if must_be_server { of_servers } else { Proof::Agent } };
         let (bulk, call) = (is_bulk(&envelope.body) || packet.has_low_priority(), envelope.body.unrepeatable_call());
@@ -372,7 +382,7 @@ async fn connect_and_send(link: &Link) -> Result<(), Failure> {
                 "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)".to_owned(),
             )
         };
-        return exchange(link, stream, Peer::new(PeerIdentity::Unknown), || true, refusal).await;
+        return exchange(link, stream, Peer::unknown(), || true, refusal).await;
     };
     let secured = timeout(HANDSHAKE_TIMEOUT, connector.connect(name, stream)).await;
     let secured = secured.unwrap_or_else(|_| Err(timed_out("the TLS handshake timed out")));
@@ -389,12 +399,12 @@ async fn connect_and_send(link: &Link) -> Result<(), Failure> {
         let name = tls.map_or("", PeerTls::server_name);
         let why = format!(
             "the peer accepts this type of message only from servers, but this agent's certificate is not valid for \
-             the server name {name}"
+             the server name {name}: create one with `lictor tls cert create -server`"
         );
         Failure::Certificate(Rejected::Own, why)
     };
-    let identity = tls.map_or(PeerIdentity::Unknown, |tls| tls.identity(stream.get_ref().1.peer_certificates()));
-    let mut exchanging = pin!(exchange(link, stream, Peer::new(identity), || true, refusal));
+    let peer = tls.map_or(Peer::unknown(), |tls| Peer::certified(tls, stream.get_ref().1.peer_certificates()));
+    let mut exchanging = pin!(exchange(link, stream, peer, || true, refusal));
     // In TLS 1.3, the peer rejects a certificate only after this side's handshake has completed.
     if let Ok(ended) = timeout(ACCEPTED_AFTER, &mut exchanging).await {
         return ended;
@@ -421,8 +431,7 @@ async fn send_with_keys(link: &Link, stream: WatchedStream, keys: &[Key]) -> Res
                 tracing::debug!("connected to peer {} and authenticated with a gossip key", to.address);
                 let is_current = || protection.keys.outbound_key().as_ref() == keys.first() && protection.keys.has(key);
                 let refusal = || Failure::Refused("the peer requires TLS: set verify_outgoing".to_owned());
-                let peer = Peer { identity: PeerIdentity::Member, key: Some(key.clone()) };
-                return exchange(link, stream, peer, is_current, refusal).await;
+                return exchange(link, stream, Peer::keyed(key.clone()), is_current, refusal).await;
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => refusal = Some(error.to_string()),
             Err(error) => return Err(error.into()),

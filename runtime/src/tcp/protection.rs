@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use lictor_core::gossip::Key;
 use lictor_core::rpc::Envelope;
+use rustls::pki_types::CertificateDer;
 
 use super::roles::is_from_servers;
 use crate::auto_encrypt::Issuer;
@@ -27,12 +28,55 @@ pub(super) struct Sender {
     pub(super) identity: PeerIdentity,
     /// The gossip key with which the peer authenticated, if any.
     pub(super) key: Option<Key>,
+    /// The cluster tags of the datacenters whose server name is in the peer's certificate.
+    server_of: Vec<u32>,
 }
 
 impl Sender {
-    /// Creates a sender that has not authenticated with a gossip key.
-    pub(super) const fn new(identity: PeerIdentity) -> Self {
-        Self { identity, key: None }
+    /// Creates a sender that has proved nothing.
+    pub(super) const fn unknown() -> Self {
+        Self { identity: PeerIdentity::Unknown, key: None, server_of: Vec::new() }
+    }
+
+    /// Creates a sender that has authenticated with a gossip key.
+    pub(super) const fn keyed(key: Key) -> Self {
+        Self { identity: PeerIdentity::Member, key: Some(key), server_of: Vec::new() }
+    }
+
+    /// Creates the sender on a TLS connection, from its verified certificate chain.
+    pub(super) fn certified(tls: &PeerTls, chain: Option<&[CertificateDer<'_>]>) -> Self {
+        Self { identity: tls.identity(chain), key: None, server_of: tls.datacenters_served(chain) }
+    }
+
+    /// Returns the reason why the certificate does not allow `envelope` under `verify_incoming`.
+    fn certificate_refusal(&self, tls: &PeerTls, envelope: &Envelope) -> Option<String> {
+        const REMEDY: &str = "Give that server a certificate from `lictor tls cert create -server`";
+        match self.identity {
+            PeerIdentity::Unknown | PeerIdentity::Member => {
+                return Some("the sender did not use TLS, which verify_incoming requires".to_owned());
+            }
+            PeerIdentity::Server => return None,
+            PeerIdentity::Agent => {}
+        }
+
+        let own = tls.cluster_tag();
+        if envelope.cluster != own && envelope.body.crosses_datacenters() {
+            // A client agent reaches other datacenters only through its servers, so this includes requests.
+            let is_refused = tls.verifies_servers(envelope.cluster) && !self.server_of.contains(&envelope.cluster);
+            return is_refused.then(|| {
+                format!(
+                    "only servers may send messages from another datacenter, but the sender's certificate is not \
+                     valid for the server name of its datacenter. {REMEDY}"
+                )
+            });
+        }
+        (is_from_servers(&envelope.body) && tls.verifies_servers(own)).then(|| {
+            format!(
+                "only servers may send this type of message, but the sender's certificate is not valid for the server \
+                 name {}. {REMEDY}",
+                tls.server_name()
+            )
+        })
     }
 }
 
@@ -56,25 +100,8 @@ impl Protection {
         if sender.key.as_ref().is_some_and(|key| !self.keys.has(key)) {
             return Some("the sender's gossip key has been removed from the keyring".to_owned());
         }
-        let body = &envelope.body;
-        let required = |tls: &PeerTls| {
-            let is_remote = envelope.cluster != tls.cluster_tag() && body.crosses_datacenters();
-            tls.required_sender(is_from_servers(body), is_remote)
-        };
-        let by_tls = self.tls.as_ref().map_or(PeerIdentity::Unknown, required);
-        if sender.identity < by_tls {
-            return Some(match sender.identity {
-                PeerIdentity::Unknown | PeerIdentity::Member => {
-                    "the sender did not use TLS, which verify_incoming requires".to_owned()
-                }
-                PeerIdentity::Agent | PeerIdentity::ServerElsewhere | PeerIdentity::Server => {
-                    let name = self.tls.as_ref().map_or("", PeerTls::server_name);
-                    format!(
-                        "only servers may send this type of message, but the sender's certificate is not valid for \
-                         the server name {name}"
-                    )
-                }
-            });
+        if let Some(tls) = self.tls.as_ref().filter(|tls| tls.verifies_incoming()) {
+            return sender.certificate_refusal(tls, envelope);
         }
         let is_unauthenticated = sender.identity == PeerIdentity::Unknown && self.keys.verifies_senders();
         is_unauthenticated.then(|| "the sender did not authenticate with a gossip key or a certificate".to_owned())

@@ -1,4 +1,4 @@
-//! Identifies the messages that only servers may send or receive. With `verify_server_hostname`, a peer can exchange
+//! Identifies the messages that only servers may send or receive. Where servers are verified, a peer can exchange
 //! such messages only after proving that it is a server.
 
 use lictor_core::rpc::Body;

@@ -65,7 +65,7 @@ impl Material {
         Ok(Self { roots, identity, ca_validity, ca_path_warning, min_version: files.min_version, ..Self::default() })
     }
 
-    /// Returns a warning if `ca_path` is ignored, or has another effect than in Consul.
+    /// Returns a warning if Consul may trust more CAs of `ca_path`.
     #[doc(hidden)]
     #[must_use]
     pub const fn ca_path_warning(&self) -> Option<&CaPathWarning> {
@@ -149,11 +149,20 @@ impl Material {
         }
     }
 
+    /// Returns whether the certificate in `cert_file` is valid for a name.
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        let certificate = self.identity.as_ref().and_then(|identity| identity.cert.first());
+        let parsed = certificate.and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
+        let name = ServerName::try_from(name).ok();
+        parsed.zip(name).is_some_and(|(parsed, name)| verify_server_name(&parsed, &name).is_ok())
+    }
+
     /// Returns a warning if our certificate is not valid for the name that peers expect of a server.
     #[must_use]
     pub fn name_warning(&self, name: &str) -> Option<String> {
-        let parsed = ParsedCertificate::try_from(self.identity.as_ref()?.cert.first()?).ok()?;
-        verify_server_name(&parsed, &ServerName::try_from(name).ok()?).err()?;
+        if self.identity.is_none() || self.has_name(name) {
+            return None;
+        }
         Some(format!(
             "peers will reject this server's certificate, because {name} is not among its subject alternative names: \
              create a new one with `lictor tls cert create -server`"

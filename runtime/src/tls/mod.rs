@@ -29,7 +29,7 @@ pub(crate) use cluster_keys::{ClusterKeys, KEYED};
 pub use issued::Issued;
 pub use key::generate_key;
 #[doc(hidden)]
-pub use lictor_tls::{CaPathWarning, nested_ca_files};
+pub use lictor_tls::{CaPathWarning, adds_to_ca_file, nested_ca_files};
 pub use lictor_tls::{Error, Files, MinVersion, explain};
 pub use material::{Material, unverified};
 pub(crate) use peers::{PeerIdentity, Proof};

@@ -1,11 +1,13 @@
 //! Configures TLS between agents. This module defines what each side requires of the other, and which role a
 //! certificate proves.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
+use lictor_core::io::NameSettings;
 use lictor_core::status::Inspection;
 use lictor_core::wire::cluster_tag;
 use lictor_tls::provider;
@@ -14,6 +16,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
+use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::material::ClientCertificates;
@@ -31,9 +34,6 @@ pub(crate) enum PeerIdentity {
     Member,
     /// An agent whose certificate is signed by a trusted CA.
     Agent,
-    /// A server in a remote datacenter. Its certificate contains the server name of that datacenter, such as
-    /// `server.dc2.consul`.
-    ServerElsewhere,
     /// A server in this datacenter. Its certificate contains the local server name, such as `server.dc1.consul`.
     Server,
 }
@@ -44,7 +44,6 @@ impl fmt::Display for PeerIdentity {
             Self::Unknown => "an unknown peer",
             Self::Member => "a member",
             Self::Agent => "an agent",
-            Self::ServerElsewhere => "a server in a remote datacenter",
             Self::Server => "a server",
         })
     }
@@ -70,10 +69,18 @@ pub struct Policy {
     pub verify_outgoing: bool,
     /// Whether a peer must prove that it is a server by having `server_name` in its certificate. If set, this agent
     /// sends server-only messages only to such peers. With `verify_incoming`, it also accepts these messages only from
-    /// such peers. Implies `verify_outgoing`.
-    pub verify_server_hostname: bool,
+    /// such peers. `Some(true)` implies `verify_outgoing`. With `None`, the agent decides for each datacenter.
+    pub verify_server_hostname: Option<bool>,
     /// The name in the certificates of this datacenter's servers, such as `server.dc1.consul`.
     pub server_name: String,
+}
+
+impl Policy {
+    /// Returns whether any connection between agents must use TLS.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        self.verify_incoming || self.verify_outgoing || self.verify_server_hostname == Some(true)
+    }
 }
 
 /// The TLS configuration for connections between an agent and its peers. Clones share the same certificates, which can
@@ -91,6 +98,10 @@ struct Shared {
     /// The CA that issues certificates to client agents. It is set only on a server with `auto_encrypt.allow_tls`.
     authority: OnceLock<Arc<Authority>>,
     rejections: Mutex<Rejections>,
+    /// What the agent must know of the current configurations.
+    name_settings: watch::Sender<NameSettings>,
+    /// The cluster tags of the datacenters whose servers the agent has decided to verify.
+    verified: ArcSwap<BTreeSet<u32>>,
 }
 
 /// The rustls configurations built from one policy and one set of certificates.
@@ -128,12 +139,15 @@ impl PeerTls {
             ))
         })?;
         let configurations = ArcSwap::from_pointee(Configurations::new(&policy, &server_name, material)?);
+        let name_settings = watch::Sender::new(configurations.load().name_settings(&policy.server_name));
         Ok(Self(Arc::new(Shared {
             name: policy.server_name,
             server_name,
             configurations,
             authority: OnceLock::new(),
             rejections: Mutex::default(),
+            name_settings,
+            verified: ArcSwap::default(),
         })))
     }
 
@@ -148,7 +162,9 @@ impl PeerTls {
         let configurations = Arc::new(Configurations::new(policy, &self.0.server_name, material)?);
         let tls = self.clone();
         Ok(move || {
+            let name_settings = configurations.name_settings(&tls.0.name);
             tls.0.configurations.store(configurations);
+            tls.0.name_settings.send_replace(name_settings);
             tls.rejections().note_replaced();
         })
     }
@@ -158,6 +174,22 @@ impl PeerTls {
         inspection.is_refused = self.rejections().has(Rejected::Own);
         inspection.refuses_peer = self.rejections().has(Rejected::Peer);
         inspection.unrenewed = self.issued().filter(|issued| issued.is_failing()).map(|issued| issued.time_left());
+    }
+
+    /// Returns the settings for [`Input::ServerName`](lictor_core::io::Input::ServerName), which change at each reload.
+    pub(crate) fn name_settings(&self) -> watch::Receiver<NameSettings> {
+        self.0.name_settings.subscribe()
+    }
+
+    /// Sets the datacenters whose servers are verified if the policy leaves that to the agent.
+    pub(crate) fn verify_servers(&self, datacenters: &BTreeSet<String>) {
+        self.0.verified.store(Arc::new(datacenters.iter().map(|name| cluster_tag(name)).collect()));
+    }
+
+    /// Returns whether the current certificate has the server name, and this datacenter has decided to verify it.
+    #[must_use]
+    pub fn relies_on_server_name(&self) -> bool {
+        self.0.name_settings.borrow().has_name == Some(true) && self.0.verified.load().contains(&self.cluster_tag())
     }
 
     pub(crate) fn rejections(&self) -> MutexGuard<'_, Rejections> {
@@ -199,10 +231,13 @@ impl PeerTls {
     /// certificate.
     pub(crate) fn entrance_acceptor(&self) -> Result<TlsAcceptor, String> {
         let configurations = self.0.configurations.load();
-        // Check again, because a reload may have changed the policy. Without `verify_server_hostname`, any holder of a
-        // certificate could act as a server.
-        if !configurations.policy.verify_server_hostname {
-            return Err("auto_encrypt.allow_tls requires verify_server_hostname to be set to true".to_owned());
+        // Otherwise any holder of an issued certificate could act as a server.
+        if !self.verifies_servers(self.cluster_tag()) {
+            return Err(format!(
+                "auto_encrypt.allow_tls requires verify_server_hostname: give all servers a certificate for {}, and do \
+                 not set it to false",
+                self.0.name
+            ));
         }
         let config = configurations.material.server_asking(ClientCertificates::Ignored);
         config.map(TlsAcceptor::from).map_err(|error| error.to_string())
@@ -215,16 +250,9 @@ impl PeerTls {
         Some((material.client_trusting(material.roots.clone()?).into(), self.0.server_name.clone()))
     }
 
-    /// Returns the minimum identity that is required to send a message. `is_from_servers` means that only servers may
-    /// send the message. `is_remote` means that the sender is allowed to be in another datacenter.
-    pub(crate) fn required_sender(&self, is_from_servers: bool, is_remote: bool) -> PeerIdentity {
-        let policy = &self.0.configurations.load().policy;
-        match (policy.verify_incoming, policy.verify_server_hostname && is_from_servers) {
-            (false, _) => PeerIdentity::Unknown,
-            (true, false) => PeerIdentity::Agent,
-            (true, true) if is_remote => PeerIdentity::ServerElsewhere,
-            (true, true) => PeerIdentity::Server,
-        }
+    /// Returns whether every sender of a message must present a certificate.
+    pub(crate) fn verifies_incoming(&self) -> bool {
+        self.0.configurations.load().policy.verify_incoming
     }
 
     /// Returns the cluster tag that identifies messages from this datacenter.
@@ -234,8 +262,7 @@ impl PeerTls {
 
     /// Returns the datacenter and the domain from the server name, which has the form `server.<datacenter>.<domain>`.
     pub(crate) fn name_parts(&self) -> (&str, &str) {
-        let rest = self.0.name.split_once('.').map_or("", |(_, rest)| rest);
-        rest.split_once('.').unwrap_or((rest, ""))
+        name_parts(&self.0.name)
     }
 
     /// Returns the name that the certificates of this datacenter's servers must have.
@@ -248,10 +275,10 @@ impl PeerTls {
         self.0.configurations.load().inbound.clone().map(TlsAcceptor::from)
     }
 
-    /// Returns whether `verify_server_hostname` is enabled. If so, messages meant for servers are sent only to peers
-    /// whose certificate contains the server name.
-    pub(crate) fn verifies_servers(&self) -> bool {
-        self.0.configurations.load().policy.verify_server_hostname
+    /// Returns whether the servers of the datacenter with this cluster tag must have their name in their certificates.
+    pub(crate) fn verifies_servers(&self, cluster: u32) -> bool {
+        let setting = self.0.configurations.load().policy.verify_server_hostname;
+        setting.unwrap_or_else(|| self.0.verified.load().contains(&cluster))
     }
 
     /// Returns whether outbound connections use TLS.
@@ -280,32 +307,48 @@ impl PeerTls {
 
     /// Returns the peer's identity, based on its certificate chain. The chain must already have been verified.
     pub(crate) fn identity(&self, certificates: Option<&[CertificateDer<'_>]>) -> PeerIdentity {
-        let Some([certificate, intermediates @ ..]) = certificates else { return PeerIdentity::Unknown };
-        if endorsement::is_claimed(intermediates) {
-            return PeerIdentity::Agent;
-        }
-        let parsed = ParsedCertificate::try_from(certificate);
-        if parsed.is_ok_and(|parsed| verify_server_name(&parsed, &self.0.server_name).is_ok()) {
-            return PeerIdentity::Server;
-        }
-        let domain = self.name_parts().1;
-        let is_server = |name: &str| {
-            let datacenter = name.strip_prefix("server.").and_then(|name| name.strip_suffix(domain)?.strip_suffix('.'));
-            datacenter.is_some_and(|datacenter| !datacenter.is_empty() && !datacenter.contains('.'))
-        };
-        match webpki::EndEntityCert::try_from(certificate).is_ok_and(|parsed| parsed.valid_dns_names().any(is_server)) {
-            true => PeerIdentity::ServerElsewhere,
-            false => PeerIdentity::Agent,
-        }
+        let Some(chain @ [_, ..]) = certificates else { return PeerIdentity::Unknown };
+        let parsed = operators_certificate(chain).and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
+        let is_server = parsed.is_some_and(|parsed| verify_server_name(&parsed, &self.0.server_name).is_ok());
+        if is_server { PeerIdentity::Server } else { PeerIdentity::Agent }
     }
+
+    /// Returns the cluster tags of the datacenters for whose server name a verified certificate chain is valid.
+    pub(crate) fn datacenters_served(&self, certificates: Option<&[CertificateDer<'_>]>) -> Vec<u32> {
+        let certificate = certificates.and_then(operators_certificate);
+        let Some(parsed) = certificate.and_then(|it| webpki::EndEntityCert::try_from(it).ok()) else {
+            return Vec::new();
+        };
+        let own_domain = self.name_parts().1;
+        let cluster_of = |name: &str| {
+            let name = name.to_ascii_lowercase();
+            let (datacenter, domain) = name_parts(&name);
+            let is_server = name.starts_with("server.") || name.starts_with("*.");
+            (is_server && domain.eq_ignore_ascii_case(own_domain)).then(|| cluster_tag(datacenter))
+        };
+        parsed.valid_dns_names().filter_map(cluster_of).collect()
+    }
+}
+
+/// Splits `server.<datacenter>.<domain>` into the datacenter and the domain.
+fn name_parts(name: &str) -> (&str, &str) {
+    let rest = name.split_once('.').map_or("", |(_, rest)| rest);
+    rest.split_once('.').unwrap_or((rest, ""))
+}
+
+/// Returns the first certificate of a chain, unless it comes from `auto_encrypt`, whose names prove nothing.
+fn operators_certificate<'a, 'der>(chain: &'a [CertificateDer<'der>]) -> Option<&'a CertificateDer<'der>> {
+    let (certificate, intermediates) = chain.split_first()?;
+    (!endorsement::is_claimed(intermediates)).then_some(certificate)
 }
 
 impl Configurations {
     fn new(policy: &Policy, server_name: &ServerName<'static>, material: &Material) -> Result<Self, Error> {
         let mut material = material.clone();
         material.endorser = Some(server_name.clone());
-        let encrypts = policy.verify_outgoing || policy.verify_server_hostname;
-        let outgoing = if policy.verify_server_hostname { "verify_server_hostname" } else { "verify_outgoing" };
+        let requires_names = policy.verify_server_hostname == Some(true);
+        let encrypts = policy.verify_outgoing || requires_names;
+        let outgoing = if requires_names { "verify_server_hostname" } else { "verify_outgoing" };
         for (required, key) in [(policy.verify_incoming, "verify_incoming"), (encrypts, outgoing)] {
             if required && material.roots.is_none() {
                 return Err(Error::Incomplete(format!("{key} is enabled, so ca_file or ca_path must be set")));
@@ -337,5 +380,13 @@ impl Configurations {
             Outbound { to_agents: material.with_identity(to_agents), to_servers: material.client_trusting(roots) }
         });
         Ok(Self { policy: policy.clone(), material, inbound, outbound })
+    }
+
+    fn name_settings(&self, server_name: &str) -> NameSettings {
+        NameSettings {
+            domain: name_parts(server_name).1.to_ascii_lowercase(),
+            has_name: self.policy.requires_tls().then(|| self.material.has_name(server_name)),
+            is_disabled: self.policy.verify_server_hostname == Some(false),
+        }
     }
 }

@@ -75,7 +75,12 @@ pub(crate) fn agent(files: &Files, verify_incoming: bool) -> PeerTls {
 }
 
 fn policy(verify_incoming: bool) -> Policy {
-    Policy { verify_incoming, verify_outgoing: true, verify_server_hostname: true, server_name: SERVER.to_owned() }
+    Policy {
+        verify_incoming,
+        verify_outgoing: true,
+        verify_server_hostname: Some(true),
+        server_name: SERVER.to_owned(),
+    }
 }
 
 /// Connects two agents. On success, returns the sender's identity as the receiver sees it. On failure, returns the
@@ -109,12 +114,28 @@ async fn certificate_name_determines_the_peer_identity() {
     let elsewhere = agent(&authority.sign("server.dc2.consul", 4000), true);
     assert_eq!(connect(&server, &client, Proof::Agent).await, Ok(PeerIdentity::Server));
     assert_eq!(connect(&client, &server, Proof::Server).await, Ok(PeerIdentity::Agent));
-    assert_eq!(connect(&elsewhere, &server, Proof::ServerOf("dc1".into())).await, Ok(PeerIdentity::ServerElsewhere));
+    assert_eq!(connect(&elsewhere, &server, Proof::ServerOf("dc1".into())).await, Ok(PeerIdentity::Agent));
     assert_eq!(connect(&server, &elsewhere, Proof::ServerOf("dc2".into())).await, Ok(PeerIdentity::Server));
     assert!(connect(&server, &elsewhere, Proof::Server).await.is_err(), "the peer is not a server of this datacenter");
     let [ours, theirs] = connect(&server, &client, Proof::Server).await.unwrap_err();
     assert_eq!(ours, "the certificate is valid for client.dc1.consul, not for server.dc1.consul");
     assert!(theirs.contains("the peer refused the connection"), "{theirs}");
+}
+
+#[test]
+fn certificate_proves_a_server_only_of_the_datacenter_that_it_names() {
+    let authority = Authority::new();
+    let server = agent(&authority.sign(SERVER, 4000), true);
+    let served = |name: &str| {
+        let identity = Material::load(&authority.sign(name, 4000)).unwrap().identity.unwrap();
+        server.datacenters_served(Some(&identity.cert))
+    };
+    for name in ["server.dc2.consul", "Server.DC2.Consul", "*.dc2.consul"] {
+        assert_eq!(served(name), [lictor_core::wire::cluster_tag("dc2")], "{name}");
+    }
+    for name in ["client.dc2.consul", "server.dc2.example", "server.a.dc2.consul"] {
+        assert!(served(name).is_empty(), "{name}");
+    }
 }
 
 #[tokio::test]
@@ -299,7 +320,7 @@ fn certified_by(issuer: &Files, age: std::time::Duration) -> PeerTls {
     let (issued, chain) = (Issued::new(names), chain.into_iter().map(Into::into).collect());
     issued.replace(rustls::sign::CertifiedKey::from_der(chain, key.into(), &lictor_tls::provider()).unwrap());
     let trusting = Material::load(&Files { ca_file: issuer.ca_file.clone(), ..Files::default() }).unwrap();
-    let policy = Policy { verify_server_hostname: true, server_name: SERVER.to_owned(), ..Policy::default() };
+    let policy = Policy { verify_server_hostname: Some(true), server_name: SERVER.to_owned(), ..Policy::default() };
     PeerTls::new(policy, &trusting.with_issued(Some(issued))).unwrap()
 }
 

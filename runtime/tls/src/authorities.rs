@@ -1,14 +1,16 @@
 //! Decides which CAs `ca_file` and `ca_path` make trusted.
 //!
-//! | `ca_path` is | without `ca_file` | beside `ca_file` |
-//! |---|---|---|
-//! | a directory with certificates at its top level | these certificates | these certificates, and `ca_file` |
-//! | another directory | the certificates in its subdirectories | only `ca_file` |
-//! | a file | its certificates | only `ca_file` |
-//! | missing, empty or damaged | an error | only `ca_file` |
+//! As in Consul, `ca_path` is ignored beside `ca_file`. Otherwise:
 //!
-//! Consul ignores `ca_path` beside `ca_file`, and always reads subdirectories. The first row differs, because an upgrade
-//! of Lictor must neither add a CA nor remove one. A [`CaPathWarning`] reports the difference where it has an effect.
+//! | `ca_path` is | trusted |
+//! |---|---|
+//! | a directory with certificates at its top level | these certificates |
+//! | another directory | the certificates in its subdirectories |
+//! | a file | its certificates |
+//! | missing, empty or damaged | an error |
+//!
+//! Consul always reads subdirectories. The first row differs, because an upgrade of Lictor must not add a CA. A
+//! [`CaPathWarning`] reports the difference where it has an effect.
 
 mod tree;
 
@@ -22,22 +24,10 @@ use rustls::pki_types::CertificateDer;
 use crate::{Error, Files, pem};
 use tree::{Listing, MAX_BYTES, Nested};
 
-/// A reason why `ca_path` may not do what its user expects.
+/// A reason why Consul may trust more CAs with the same `ca_path`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CaPathWarning {
-    /// `ca_path` adds a CA to those of `ca_file`.
-    #[error(
-        "ca_path {} adds CAs that are not in ca_file, such as the one in {}. Lictor trusts these CAs, but Consul \
-         ignores ca_path beside ca_file: remove ca_path, and copy the CAs that you need into ca_file",
-        ca_path.display(), example.display()
-    )]
-    Widens {
-        /// The directory.
-        ca_path: PathBuf,
-        /// A file with such a CA.
-        example: PathBuf,
-    },
     /// A subdirectory holds a certificate that is not trusted.
     #[error(
         "ca_path {} has certificates at its top level, so Lictor skips those in its subdirectories, such as {}. Consul \
@@ -53,25 +43,6 @@ pub enum CaPathWarning {
     /// A limit has ended the search for skipped certificates.
     #[error("Lictor trusts only the top level of ca_path, and may skip certificates that Consul trusts: {0}")]
     MaySkip(Arc<Error>),
-    /// Beside `ca_file`, `ca_path` is not a directory with certificates at its top level.
-    #[error("ca_path is ignored, and only ca_file is trusted: {0}")]
-    Unused(Arc<Error>),
-    /// Beside `ca_file`, the directory or one of its files is unreadable or corrupt.
-    #[error("ca_path is ignored, and only ca_file is trusted: {cause}")]
-    Damaged {
-        /// The directory.
-        ca_path: PathBuf,
-        /// The error of the directory or the file.
-        cause: Arc<Error>,
-    },
-}
-
-impl CaPathWarning {
-    /// Returns whether Consul trusts other CAs with the same settings.
-    #[must_use]
-    pub const fn differs_from_consul(&self) -> bool {
-        matches!(self, Self::Widens { .. } | Self::Skips { .. } | Self::MaySkip(_))
-    }
 }
 
 /// The trusted CAs.
@@ -79,31 +50,8 @@ impl CaPathWarning {
 pub(crate) struct Authorities {
     pub(crate) roots: RootCertStore,
     pub(crate) certificates: Vec<CertificateDer<'static>>,
-    pub(crate) ca_path: CaPathUse,
-}
-
-/// What has become of `ca_path`.
-#[derive(Debug)]
-pub(crate) enum CaPathUse {
-    /// The setting is absent, or means what it means to Consul.
-    Plain,
-    /// Only the top level of this directory was read.
-    TopLevel(PathBuf),
-    Warning(CaPathWarning),
-}
-
-impl CaPathUse {
-    /// Returns the warning, if there is one. Reads the skipped subdirectories, to find certificates that `roots` lacks.
-    pub(crate) fn warning(&self, roots: &RootCertStore) -> Option<CaPathWarning> {
-        match self {
-            Self::Plain => None,
-            Self::Warning(warning) => Some(warning.clone()),
-            Self::TopLevel(ca_path) => match skipped_file(ca_path, roots) {
-                Ok(found) => found.map(|example| CaPathWarning::Skips { ca_path: ca_path.clone(), example }),
-                Err(error) => Some(CaPathWarning::MaySkip(Arc::new(error))),
-            },
-        }
-    }
+    /// The `ca_path`, if only its top level was read.
+    pub(crate) flat_ca_path: Option<PathBuf>,
 }
 
 impl Authorities {
@@ -111,14 +59,13 @@ impl Authorities {
     pub(crate) fn load(files: &Files) -> Result<Option<Self>, Error> {
         Ok(Some(match (&files.ca_file, &files.ca_path) {
             (None, None) => return Ok(None),
-            (Some(ca_file), None) => Self::from_file(ca_file)?,
+            (Some(ca_file), _) => Self::from_file(ca_file)?,
             (None, Some(ca_path)) => Self::from_path(ca_path)?,
-            (Some(ca_file), Some(ca_path)) => Self::from_file(ca_file)?.with_top_level(ca_path),
         }))
     }
 
     fn empty() -> Self {
-        Self { roots: RootCertStore::empty(), certificates: Vec::new(), ca_path: CaPathUse::Plain }
+        Self { roots: RootCertStore::empty(), certificates: Vec::new(), flat_ca_path: None }
     }
 
     fn from_file(file: &Path) -> Result<Self, Error> {
@@ -134,12 +81,9 @@ impl Authorities {
             listing => listing?,
         };
 
-        let mut trusted = Self::empty();
-        for file in &listing.files {
-            trusted.add(file, pem::any_certificates(file)?)?;
-        }
+        let mut trusted = Self::from_top_level(&listing)?;
         if !trusted.certificates.is_empty() {
-            trusted.ca_path = CaPathUse::TopLevel(ca_path.to_owned());
+            trusted.flat_ca_path = Some(ca_path.to_owned());
             return Ok(trusted);
         }
 
@@ -160,39 +104,12 @@ impl Authorities {
         Ok(trusted)
     }
 
-    /// Adds the top level of `ca_path` to the CAs of `ca_file`. Adds nothing unless the whole top level is usable.
-    fn with_top_level(mut self, ca_path: &Path) -> Self {
-        let mut added = Self::empty();
-        let mut example = None;
-        let read = Listing::new(ca_path).and_then(|listing| {
-            for file in listing.files {
-                let certificates = pem::any_certificates(&file)?;
-                if example.is_none() && has_untrusted(&certificates, &self.roots) {
-                    example = Some(file.clone());
-                }
-                added.add(&file, certificates)?;
-            }
-            Ok(())
-        });
-
-        let ca_path = ca_path.to_owned();
-        let warning = match read {
-            Err(error) if matches!(io_kind(&error), Some(ErrorKind::NotFound | ErrorKind::NotADirectory)) => {
-                Some(CaPathWarning::Unused(Arc::new(error)))
-            }
-            Err(error) => Some(CaPathWarning::Damaged { ca_path, cause: Arc::new(error) }),
-            Ok(()) if added.certificates.is_empty() => {
-                let error = pem::content(&ca_path, "the top level of this directory has no certificate");
-                Some(CaPathWarning::Unused(Arc::new(error)))
-            }
-            Ok(()) => {
-                self.roots.roots.append(&mut added.roots.roots);
-                self.certificates.append(&mut added.certificates);
-                example.map(|example| CaPathWarning::Widens { ca_path, example })
-            }
-        };
-        self.ca_path = warning.map_or(CaPathUse::Plain, CaPathUse::Warning);
-        self
+    fn from_top_level(listing: &Listing) -> Result<Self, Error> {
+        let mut trusted = Self::empty();
+        for file in &listing.files {
+            trusted.add(file, pem::any_certificates(file)?)?;
+        }
+        Ok(trusted)
     }
 
     /// Trusts the `certificates`, which come from `file`.
@@ -216,6 +133,24 @@ pub fn nested_ca_files(ca_path: &Path) -> Vec<PathBuf> {
         return Vec::new();
     }
     Nested::new(ca_path, &listing).map_or_default(|nested| nested.files)
+}
+
+/// Returns whether the top level of `ca_path` is usable and has a CA that `ca_file` lacks. Releases up to 0.7.0 trusted
+/// such a CA.
+#[must_use]
+pub fn adds_to_ca_file(ca_path: &Path, ca_file: &Path) -> bool {
+    let Ok(added) = Listing::new(ca_path).and_then(|listing| Authorities::from_top_level(&listing)) else {
+        return false;
+    };
+    Authorities::from_file(ca_file).is_ok_and(|trusted| has_untrusted(&added.certificates, &trusted.roots))
+}
+
+/// Reads the subdirectories of `ca_path`, and returns a warning if they may hold certificates that `roots` lacks.
+pub(crate) fn skipped_warning(ca_path: &Path, roots: &RootCertStore) -> Option<CaPathWarning> {
+    match skipped_file(ca_path, roots) {
+        Ok(found) => found.map(|example| CaPathWarning::Skips { ca_path: ca_path.to_owned(), example }),
+        Err(error) => Some(CaPathWarning::MaySkip(Arc::new(error))),
+    }
 }
 
 /// Returns a file below the top level of `ca_path` with a certificate that `roots` lacks. Fails only at a limit.

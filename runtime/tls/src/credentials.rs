@@ -1,5 +1,6 @@
 //! Loads the trusted CAs, and the certificate and key to present.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, ring};
@@ -7,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::authorities::{Authorities, CaPathUse, CaPathWarning};
+use crate::authorities::{Authorities, CaPathWarning, skipped_warning};
 use crate::{Error, Files, explain, pem, trust, verifier};
 
 /// The contents of [`Files`].
@@ -20,7 +21,8 @@ pub struct Credentials {
     pub authorities: Vec<CertificateDer<'static>>,
     /// The certificate to present, with its key.
     pub identity: Option<Arc<CertifiedKey>>,
-    ca_path: CaPathUse,
+    /// The `ca_path`, if only its top level was read.
+    flat_ca_path: Option<PathBuf>,
 }
 
 impl Credentials {
@@ -56,17 +58,17 @@ impl Credentials {
             }
         };
         Ok(match trusted {
-            Some(Authorities { roots, certificates, ca_path }) => {
-                Self { roots: Some(Arc::new(roots)), authorities: certificates, identity, ca_path }
+            Some(Authorities { roots, certificates, flat_ca_path }) => {
+                Self { roots: Some(Arc::new(roots)), authorities: certificates, identity, flat_ca_path }
             }
-            None => Self { roots: None, authorities: Vec::new(), identity, ca_path: CaPathUse::Plain },
+            None => Self { roots: None, authorities: Vec::new(), identity, flat_ca_path: None },
         })
     }
 
-    /// Returns a warning if `ca_path` is ignored, or has another effect than in Consul. May read its subdirectories.
+    /// Returns a warning if Consul may trust more CAs of `ca_path`. May read its subdirectories.
     #[must_use]
     pub fn ca_path_warning(&self) -> Option<CaPathWarning> {
-        self.ca_path.warning(self.roots.as_deref()?)
+        skipped_warning(self.flat_ca_path.as_ref()?, self.roots.as_deref()?)
     }
 
     /// Builds a client configuration. If no CAs are configured, a client that `verifies` trusts the system's CAs.

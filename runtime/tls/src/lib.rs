@@ -13,7 +13,7 @@ mod whole_file;
 
 use std::path::PathBuf;
 
-pub use authorities::{CaPathWarning, nested_ca_files};
+pub use authorities::{CaPathWarning, adds_to_ca_file, nested_ca_files};
 pub use credentials::{Credentials, provider, system_roots};
 pub use error::{Error, describe, explain, is_certificate_refused, tls_cause};
 pub use whole_file::{read_all, read_file};
@@ -23,8 +23,8 @@ pub use whole_file::{read_all, read_file};
 pub struct Files {
     /// A file of trusted CA certificates.
     pub ca_file: Option<PathBuf>,
-    /// A directory that contains files of trusted CA certificates. Without `ca_file`, it may also be a file, and its
-    /// subdirectories are read if its top level has no certificate. Beside `ca_file`, it is ignored if it is unusable.
+    /// A directory that contains files of trusted CA certificates, or one such file. Its subdirectories are read if its
+    /// top level has no certificate. It is ignored beside `ca_file`.
     pub ca_path: Option<PathBuf>,
     /// The file with the certificate to present, followed by any intermediate certificates.
     pub cert_file: Option<PathBuf>,

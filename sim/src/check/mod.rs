@@ -39,6 +39,7 @@ pub(crate) mod login;
 pub(crate) mod memory;
 pub(crate) mod names;
 pub(crate) mod needless_failures;
+mod outsiders;
 pub(crate) mod paging;
 pub(crate) mod power_cuts;
 pub(crate) mod promises;
@@ -48,6 +49,7 @@ pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod reply_budget;
 pub(crate) mod scaling;
+pub(crate) mod server_names;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
 pub(crate) mod slow_links;
@@ -82,7 +84,7 @@ fn envelope_in(input: &Input) -> Option<&Envelope> {
 fn judges_health(plan: &Plan) -> bool {
     let Some(pool) = &plan.pool else { return false };
     let has_more_than_keys = pool.services > 0
-        || plan.workload_keys().any(|key| key != "cleanup" && key != "scaling")
+        || plan.workload_keys().any(|key| !["cleanup", "scaling", "server_names"].contains(&key.as_str()))
         || crate::fault::fleet::is_planned(plan);
     has_more_than_keys && plan.network.latency_us.1 + plan.network.jitter_us <= LAN_LATENCY_US
 }
@@ -129,6 +131,9 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(gossip::protocol::Protocol::default()),
         Box::new(events::once::EventsOnce::default()),
     ];
+    if plan.faults.iter().any(|fault| fault.fault.plan_key() == "outsider") {
+        checkers.push(Box::new(outsiders::Outsiders));
+    }
     if judges_health(plan) || plan.has("bystanders") {
         checkers.push(Box::new(bystanders::Bystanders::default()));
     }

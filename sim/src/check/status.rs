@@ -38,7 +38,7 @@ pub(crate) struct Status {
 }
 
 /// Returns each kind of problem that a driver can find, with its level if it exists. Certificates must be long-lived.
-fn assess(found: &Inspection) -> [(Kind, Option<Level>); 10] {
+fn assess(found: &Inspection) -> [(Kind, Option<Level>); 9] {
     use Level::{Failing, Warning};
     let expiry = |validity: Option<Validity>| match validity?.not_after {
         end if end <= found.time_of_day + DAY * 7 => Some(Failing),
@@ -55,7 +55,6 @@ fn assess(found: &Inspection) -> [(Kind, Option<Level>); 10] {
         (Kind::Audit, found.is_audit_failing.then_some(Failing)),
         (Kind::AuditRotation, found.is_audit_rotation_failing.then_some(Warning)),
         (Kind::AuditLoss, (found.lost_audit_records > 0).then_some(Warning)),
-        (Kind::OpenScripts, found.has_open_scripts.then_some(Warning)),
     ]
 }
 

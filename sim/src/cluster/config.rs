@@ -33,10 +33,11 @@ pub fn wan_address(host: u64) -> SocketAddr {
     SocketAddr::new(address(host).ip(), 8302)
 }
 
-/// Returns the default configuration of a server that belongs to no cluster yet. Host 1 has the node name `n1`.
+/// Returns the default configuration of a server that belongs to no cluster yet. Host 1 has the node name `n1`. The
+/// configuration lists the simulated networks, so that servers admit each other under default deny too.
 #[must_use]
 pub fn server(host: u64) -> Config {
-    Config::new(peer_id(host), format!("n{host}"), address(host))
+    Config { networks: host::all_networks(), ..Config::new(peer_id(host), format!("n{host}"), address(host)) }
 }
 
 /// Returns the configuration of a server whose `bootstrap_expect` setting is `expect`. If `expect` is 0, the server

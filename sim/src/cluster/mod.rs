@@ -180,6 +180,12 @@ impl Cluster {
         self.start_on(host, config);
     }
 
+    /// Sets the TLS settings of a host, also for its later starts, and reloads its agent.
+    pub fn set_name_settings(&mut self, host: u64, settings: lictor_core::io::NameSettings) {
+        self.world.hosts[index(host)].name_settings = Some(settings.clone());
+        self.input(host, Input::ServerName(settings));
+    }
+
     /// Restarts a host's agent, which from then on gossips only with members in the given networks.
     pub fn restart_within(&mut self, host: u64, networks: AllowedNetworks) {
         self.world.hosts[index(host)].config.networks = networks;

@@ -25,6 +25,7 @@ pub(crate) mod mistakes;
 pub(crate) mod neighbours;
 pub mod network;
 pub mod newcomers;
+pub mod outsiders;
 pub(crate) mod rare_choices;
 pub mod replacement;
 pub mod routine;
@@ -162,13 +163,13 @@ macro_rules! fault {
     (
         $(#[doc = $doc:literal])*
         $name:ident($key:literal, $text:literal, $needs:ident, $drawn_by:ident) {
-            $($(#[doc = $field_doc:literal])* $field:ident: $type:ty = $default:expr,)+
+            $($(#[doc = $field_doc:literal])* $field:ident: $type:ty = $default:expr,)*
         }
     ) => {
         $(#[doc = $doc])*
         #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
         pub struct $name {
-            $($(#[doc = $field_doc])* pub $field: $type,)+
+            $($(#[doc = $field_doc])* pub $field: $type,)*
         }
 
         impl $name {
@@ -187,7 +188,7 @@ macro_rules! fault {
                         let default: $type = $default;
                         serde_json::json!(default)
                     },
-                }),+],
+                }),*],
                 draw: |rng, frame, common| std::sync::Arc::new(Self::draw(rng, frame, common)),
                 read: $crate::fault::read::<Self>,
             };
@@ -205,6 +206,10 @@ macro_rules! of_kind {
     ($($host:ident)?) => {
         fn name(&self) -> &'static str {
             Self::KIND.name
+        }
+
+        fn may_change_members(&self) -> bool {
+            Self::KIND.needs != $crate::fault::Needs::Nothing
         }
 
         fn plan_key(&self) -> &'static str {
@@ -261,6 +266,7 @@ const KINDS: &[&Kind] = &[
     &members::Leave::KIND,
     &impostors::Impostor::KIND,
     &strangers::Stranger::KIND,
+    &outsiders::Outsider::KIND,
     &members::Renumber::KIND,
     &disks::LostEnds::KIND,
     &newcomers::TakenName::KIND,

@@ -21,8 +21,8 @@ use crate::kernel::CheckOutcome;
 use crate::kernel::targets::Reach;
 use crate::kernel::{World, log_fault};
 
-/// The address from which the forged gossip is sent.
-const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
+/// The address from which the forged gossip is sent. It is in the allowed networks, so only the key protects the pool.
+const NOWHERE: ([u8; 4], u16) = ([10, 255, 2, 1], 8301);
 
 /// The key that only the agents below the floor write.
 pub(crate) const OLD_AGENT_KEY: &str = "floor/old-agent";

@@ -288,6 +288,7 @@ impl World {
             }
             // Connections between simulated hosts are not authenticated. The `Stranger` fault covers forged messages.
             Output::Authenticate(_) => {}
+            Output::VerifyServers(datacenters) => self.hosts[host].verified = datacenters,
             Output::RunCheck(run) => self.handle_check_run(host, CheckRunEvent::Started(&run))?,
             Output::CancelCheck(run) => self.handle_check_run(host, CheckRunEvent::Cancelled(run))?,
             Output::Child(action) => {
@@ -408,7 +409,7 @@ impl World {
         self.trace.word(u64::from(checksum(frame)));
         self.hosts[to].traffic.count(frame);
         let input = match decode(frame, self.hosts[to].config.protocol) {
-            Ok(Content::Packet(packet)) => Input::Packet(packet),
+            Ok(Content::Packet(packet)) => Input::Packet(packet.received_from(self.hosts[from].address().ip())),
             Ok(Content::Gossip(bytes)) => Input::Stream { from: self.hosts[from].address(), bytes },
             Err(reason) => {
                 // In a directed test, the network never corrupts frames.

@@ -12,7 +12,7 @@ use super::rng::RngExt as _;
 use super::{CheckOutcome, World};
 
 /// The gossip address in forged messages that impersonate a member.
-pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([192, 0, 2, 7], 8301);
+pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([10, 255, 2, 7], 8301);
 
 /// The start of the name of an impostor that has a member's ID and tags. The member's name follows.
 pub(crate) const COPY_PREFIX: &str = "copy-of-";
@@ -32,6 +32,11 @@ pub trait Fault: fmt::Debug + Send + Sync {
     /// # Errors
     /// Returns a description of the violation if starting the fault reveals one.
     fn begin(&self, world: &mut World) -> CheckOutcome;
+
+    /// Returns whether the fault, or the recovery from it, may add a server to the cluster.
+    fn may_change_members(&self) -> bool {
+        true
+    }
 
     /// Returns whether the fault is mild, which means that the cluster keeps working and no member is declared failed.
     fn is_mild(&self) -> bool {

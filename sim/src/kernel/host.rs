@@ -8,10 +8,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use lictor_core::agent::{Agent, View};
 use lictor_core::api::agent::{CheckDefinition, Definitions, ServiceDefinition};
-use lictor_core::config::{self, Config};
+use lictor_core::config::{self, AllowedNetworks, Config};
 use lictor_core::gossip::Key;
 use lictor_core::id::{CallId, PeerId, WriteSeq};
-use lictor_core::io::{FileName, FileOp, Input, Write};
+use lictor_core::io::{FileName, FileOp, Input, NameSettings, Write};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::{self, Files, LogMark, Recovered};
@@ -52,6 +52,10 @@ pub(crate) struct Host {
     /// The setting `advertise_reconnect_timeout`.
     pub(crate) reconnect_timeout: Option<Duration>,
     pub(crate) check_settings: lictor_core::check_run::CheckSettings,
+    /// The TLS settings that concern the servers' name, or `None` on a host without certificates.
+    pub(crate) name_settings: Option<NameSettings>,
+    /// The datacenters whose servers the driver would require to prove their name.
+    pub(crate) verified: BTreeSet<String>,
     /// Whether the agent has started with the remains of a lost log.
     pub(crate) must_rejoin: bool,
     pub(crate) clock: Clock,
@@ -251,10 +255,15 @@ impl Host {
         let mut config = config(plan, number, bootstraps.then_some(members));
         remote::settle(&mut config, plan, number);
         configure(number, &mut config);
+        if lists_networks(plan, &config) {
+            config.networks = all_networks();
+        }
         Self {
             config,
             reconnect_timeout: None,
             check_settings: Default::default(),
+            name_settings: None,
+            verified: BTreeSet::new(),
             must_rejoin: false,
             clock: Clock::new(Instant::from_millis(host.clock_ms), host.drift_ppm),
             plan: host,
@@ -615,6 +624,23 @@ fn config(plan: &Plan, number: usize, bootstrap: Option<Configuration>) -> Confi
         },
         ..Config::new(plan.peer(number), format!("n{}", number + 1), address(number, 0))
     }
+}
+
+/// Returns whether the simulated operator lists the cluster's networks. Under access control, only a server that stays
+/// alone can do without the list.
+fn lists_networks(plan: &Plan, config: &Config) -> bool {
+    let stays_alone = plan.servers() == 1
+        && plan.datacenter.is_none()
+        && plan.faults.iter().all(|scheduled| !scheduled.fault.may_change_members());
+    if config.acl.is_on() { !stays_alone } else { plan.seed % 2 == 1 }
+}
+
+/// Returns the lists of networks that contain every simulated host.
+pub(crate) fn all_networks() -> AllowedNetworks {
+    let mut networks = AllowedNetworks::default();
+    networks.lan = ["10.0.0.0/8", "127.0.0.0/8"].map(|text| text.parse().expect("the network should be valid")).into();
+    networks.wan = networks.lan.iter().copied().chain("172.16.0.0/12".parse()).collect();
+    networks
 }
 
 /// Returns `count` service definitions, as if they came from a configuration file. The services have at most 50

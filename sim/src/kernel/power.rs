@@ -75,7 +75,11 @@ impl World {
         );
         let agent = self.hosts[host].agent.as_ref().expect("the agent should be running after a successful start");
         self.record.observe(now, server, agent, true)?;
+        self.hosts[host].verified = agent.verified_datacenters().clone();
         self.each_checker(|checker, world| checker.handle_start(world, host))?;
+        if let Some(settings) = self.hosts[host].name_settings.clone() {
+            self.feed(host, lictor_core::io::Input::ServerName(settings));
+        }
         if self.hosts[host].check_settings != Default::default() {
             self.feed(host, lictor_core::io::Input::CheckSettings(self.hosts[host].check_settings));
         }

@@ -231,7 +231,8 @@ impl World {
                     && let Some(packet) = decode_message(&frame)
                 {
                     self.note(Mark::Delivery, host as u64);
-                    self.feed(host, Input::Packet(packet));
+                    let source = packet.envelope().address.ip();
+                    self.feed(host, Input::Packet(packet.received_from(source)));
                 }
             }
             Parcel::Call { id, call } => self.on_remote_call(datacenter, id, call),

@@ -334,8 +334,8 @@ mod tests {
         (all, missing)
     }
 
-    /// The selected workloads, `machines`, `cleanup`, `scaling`, access control and the three other features.
-    const FEATURES: usize = SELECTED.len() - SETTINGS + 7;
+    /// The selected workloads, `machines`, `cleanup`, `scaling`, `server_names`, access control and the three other features.
+    const FEATURES: usize = SELECTED.len() - SETTINGS + 8;
 
     #[test]
     fn first_block_covers_every_feature_and_most_pairs() {

@@ -86,7 +86,7 @@ fn draw_findings(rng: &mut Rng, time_of_day: Duration) -> Inspection {
     for _ in 0..*rng.pick(&[0, 1, 1, 2, 8]) {
         let expiry = time_of_day + DAY * *rng.pick(&[0, 6, 8, 29, 31]);
         let validity = Some(Validity::new(expiry.saturating_sub(DAY * 365), expiry));
-        match rng.below(10) {
+        match rng.below(9) {
             0 => found.certificate = validity,
             1 => found.https_certificate = validity,
             2 => found.ca = validity,
@@ -95,8 +95,7 @@ fn draw_findings(rng: &mut Rng, time_of_day: Duration) -> Inspection {
             5 => found.unrenewed = Some(*rng.pick(&[Duration::ZERO, DAY])),
             6 => found.is_audit_failing = true,
             7 => found.is_audit_rotation_failing = true,
-            8 => found.lost_audit_records += 1,
-            _ => found.has_open_scripts = true,
+            _ => found.lost_audit_records += 1,
         }
     }
     found

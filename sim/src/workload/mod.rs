@@ -46,6 +46,7 @@ pub mod registrations;
 pub mod resolvers;
 mod runaway;
 pub(crate) mod scaling;
+pub(crate) mod server_names;
 mod service_watchers;
 mod sessions;
 mod text;
@@ -141,6 +142,7 @@ const KINDS: &[&Kind] = &[
     &cleanup::KIND,
     &crowd::KIND,
     &scaling::KIND,
+    &server_names::KIND,
 ];
 
 /// Builds the workloads of a plan.

@@ -11,13 +11,14 @@ use lictor_sim::{CheckOutcome, Checker, Phase, Plan, Simulation, World};
 use lictor_tests::require_full_size;
 
 /// Where to look for the less common inputs: the kind, a scenario, and a text in the JSON of the promising plans.
-const SOURCES: [(&str, &str, &str); 20] = [
+const SOURCES: [(&str, &str, &str); 21] = [
     ("Backlog", "mixed", "\"crowd\""),
     ("Drain", "mixed", "\"graceful_restart\""),
     ("Discovered", "mixed", "\"discovers\":true"),
     ("Inspection", "mixed", "\"machines\""),
     ("Quota", "mixed", "\"memory_mib\""),
     ("ReconnectTimeout", "mixed", "\"reconnect_timeout_ms\":5000"),
+    ("ServerName", "mixed", "\"server_names\""),
     ("Backups", "backups", ""),
     ("CheckSettings", "checks", "\"default_timeout_ms\""),
     ("CheckDone", "checks", ""),

@@ -71,7 +71,7 @@ pub(super) fn wait_for_tokens(agent: &Agent) {
 fn start_cluster(directory: &Path) -> Vec<Agent> {
     let mut config = json!({
         "acl_datacenter": "DC1", "acl_default_policy": "deny", "acl_agent_token": AGENT, "disable_remote_exec": false,
-        "performance": { "raft_multiplier": 1 }, "log_level": "trace"
+        "acl_enforce_version_8": false, "performance": { "raft_multiplier": 1 }, "log_level": "trace"
     });
     let ours = config.clone();
     config["acl_master_token"] = ROOT.into();

@@ -77,7 +77,7 @@ fn dns_uses_its_own_token() {
 fn script_settings_decide_who_registers_scripts_over_http() {
     let service = json!({ "Name": "web", "Check": { "Args": ["true"], "Interval": "1h" } }).to_string();
     for (settings, statuses) in [
-        (json!({}), [403, 200]),
+        (json!({}), [400, 400]),
         (
             json!({ "enable_local_script_checks": true, "check": { "name": "a", "args": ["true"], "interval": "1h" } }),
             [400, 400],

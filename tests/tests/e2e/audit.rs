@@ -16,6 +16,8 @@ use super::disk_full::SmallDisk;
 use super::ui::{GUARDED, ROOT, guard, write};
 use super::ui_actions::post;
 
+const EXEC: &str = "-hcl=disable_remote_exec=false";
+
 pub(super) const PROMETHEUS: &str = r#"-hcl=telemetry { prometheus_retention_time = "1m" }"#;
 
 /// Returns the option that enables an audit log in `directory`, with additional settings for the log and its sink.
@@ -79,7 +81,8 @@ fn details(record: &Value) -> String {
 #[test]
 fn every_kind_of_write_is_recorded_without_secrets() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = Agent::start(&["-dev", GUARDED, &audit(directory.path(), "", r#"type = "file" format = "json""#)]);
+    let agent =
+        Agent::start(&["-dev", GUARDED, EXEC, &audit(directory.path(), "", r#"type = "file" format = "json""#)]);
     let own = until("the token is valid", || {
         Some(ask(&agent, ROOT, "GET", "/v1/acl/token/self", "")).filter(|answer| answer.status == 200)
     });
@@ -342,7 +345,7 @@ fn actions_and_forms_of_the_web_ui_are_recorded_without_secrets() {
 #[test]
 fn job_is_recorded_with_its_real_outcome() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = Agent::start(&["-dev", GUARDED, &audit(directory.path(), "", "")]);
+    let agent = Agent::start(&["-dev", GUARDED, EXEC, &audit(directory.path(), "", "")]);
     until("the agent is in the catalog", || {
         ask(&agent, ROOT, "GET", "/v1/catalog/nodes", "").text().contains("Address").then_some(())
     });
@@ -379,11 +382,11 @@ fn job_is_recorded_with_its_real_outcome() {
 #[test]
 fn log_without_a_sink_is_written_to_the_data_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let option = "-hcl=audit { enabled = true rpc_enabled = true later_key = 1 }".to_owned();
+    let option = "-hcl=audit { enabled = true rpc_enabled = true }".to_owned();
     let agent = Agent::start(&[server_of(1, "s1", directory.path()), vec![option]].concat());
     agent.wait_for_leader();
     agent.put("/v1/kv/a", b"");
-    for warning in ["has no usable sink", "requests between agents are not recorded", "'audit.later_key' is unknown"] {
+    for warning in ["has no usable sink", "requests between agents are not recorded"] {
         until(warning, || agent.output().contains(warning).then_some(()));
     }
     until("the write is recorded", || text(&directory.path().join("s1")).contains("kv.put").then_some(()));

@@ -108,10 +108,10 @@ fn issued_certificate_serves_https_and_reaches_agents_with_files() {
     let site = Site::new();
     let server = Agent::start(&site.server("s", 1, &json!({})));
     let settings = json!({
-        "ports": { "https": 0 }, "verify_incoming_rpc": true, "disable_remote_exec": false,
+        "verify_incoming_rpc": true, "disable_remote_exec": false,
         "auto_encrypt": { "dns_san": ["Web.Example.com"], "ip_san": ["192.0.2.7"] }
     });
-    let client = Agent::start(&site.client("c", &server, &settings));
+    let client = Agent::start(&[site.client("c", &server, &settings), vec!["-https-port=0".to_owned()]].concat());
     wait_for_write(&client, "");
     assert_eq!(metric(&client, "expiry_seconds").div_ceil(3600), 72);
     let (address, ca) = (format!("https://127.0.0.1:{}", https_port(&client)), site.0.text("s/auto-encrypt/ca.pem"));
@@ -245,7 +245,7 @@ fn unsafe_settings_prevent_the_start() {
 fn server_without_hostname_verification_starts_but_issues_nothing() {
     let site = Site::new();
     let server = Agent::start(&site.server("s", 1, &json!({ "verify_server_hostname": false })));
-    wait_for_line(&server, "issues no certificates until verify_server_hostname is set");
+    wait_for_line(&server, "issues no certificates while verify_server_hostname is false");
     let client = Agent::start(&site.client("c", &server, &json!({})));
     wait_for_status(&server, "FAILING: No server issues a certificate to c.");
     assert!(!server.output().contains("issued a certificate"));

@@ -32,8 +32,8 @@ fn checks_use_the_agents_certificates_only_with_the_setting() {
     let [own, public] = [(); 2].map(|()| Authority::new());
     let target = |authority: &Authority, verifies: bool| {
         authority.run(&["cert", "create", "-server"]);
-        let settings = json!({ "ports": { "https": 0 }, "verify_incoming_https": verifies });
-        Agent::start(&["-dev", &authority.config("target.json", "dc1-server-consul-0", &settings)])
+        let settings = json!({ "verify_incoming_https": verifies });
+        Agent::start(&["-dev", "-https-port=0", &authority.config("target.json", "dc1-server-consul-0", &settings)])
     };
     let (mutual, open) = (target(&own, true), target(&public, false));
     let configure = |is_enabled: bool| {
@@ -67,7 +67,8 @@ fn output_is_limited_or_discarded_also_for_registered_checks() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let configure = |config: Value| fs::write(file.path(), config.to_string()).unwrap();
     configure(json!({ "check_output_max_size": 10_000 }));
-    let agent = Agent::start(&["-dev", "-node=n", &format!("-config-file={}", file.path().display())]);
+    let agent =
+        Agent::start(&["-dev", "-node=n", "-enable-script-checks", &format!("-config-file={}", file.path().display())]);
     agent.wait_for_leader();
     let script = json!({ "Args": ["sh", "-c", "yes private | head -c 20000"], "Interval": "1s" });
     let mut lowered = script.clone();

@@ -92,7 +92,7 @@ impl Drop for Web {
 #[test]
 fn check_states_follow_their_targets() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = start_single_server(&directory.path().join("data"), &[]);
+    let agent = start_single_server(&directory.path().join("data"), &["-enable-script-checks".to_owned()]);
     let exit = directory.path().join("exit");
     fs::write(&exit, "0").unwrap();
     let web = Web::start();
@@ -271,7 +271,7 @@ fn check_options_survive_a_crash_and_the_reason_is_synced_immediately() {
 #[test]
 fn hanging_script_is_killed_with_all_its_children() {
     let directory = tempfile::tempdir().unwrap();
-    let agent = start_single_server(&directory.path().join("data"), &[]);
+    let agent = start_single_server(&directory.path().join("data"), &["-enable-script-checks".to_owned()]);
     let started = directory.path().join("started");
     let script = format!("(sleep 1000 & sleep 1001) & echo $$ >> {}; sleep 1002", started.display());
     register(

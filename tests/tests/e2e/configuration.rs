@@ -134,7 +134,7 @@ fn pid_1_of_a_container_reaps_orphans() {
     let Some(unshare) = container() else { return };
     let mut command = Command::new("unshare");
     command.args(unshare);
-    let agent = Agent::start_by(command, &["-dev"]);
+    let agent = Agent::start_by(command, &["-dev", "-enable-script-checks"]);
     let children = |process: &str| {
         let path = format!("/proc/{process}/task/{process}/children");
         fs::read_to_string(path).unwrap_or_default().split_whitespace().map(str::to_owned).collect::<Vec<_>>()

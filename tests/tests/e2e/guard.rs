@@ -13,7 +13,7 @@ use serde_json::json;
 /// Starts an agent that runs script checks and has remote execution enabled.
 fn agent(directory: &Path) -> Agent {
     let file = directory.join("exec.json");
-    fs::write(&file, r#"{"disable_remote_exec": false}"#).unwrap();
+    fs::write(&file, r#"{"disable_remote_exec": false, "enable_script_checks": true}"#).unwrap();
     let mut options = server_options(&directory.join("data"));
     options.extend(["-node=alone".to_owned(), format!("-config-file={}", file.display())]);
     let agent = Agent::start(&options);

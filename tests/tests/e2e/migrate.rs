@@ -87,12 +87,12 @@ fn local_state_is_imported_once_and_consuls_files_stay() {
 fn imported_directory_refuses_scripts_as_consul_did() {
     let directory = consul_directory(&[]);
     let script = json!({"Name": "script", "Args": ["true"], "Interval": "1h"}).to_string();
-    for (more, status) in [(None, 403), (None, 403), (Some("-enable-script-checks"), 200)] {
+    for (more, status) in [(None, 400), (Some("-enable-script-checks"), 200)] {
         let mut options = server_options(directory.path());
         options.extend(more.map(str::to_owned));
         let agent = Agent::start(&options);
         let answer = agent.ask("PUT", "/v1/agent/check/register", script.as_bytes());
-        assert_eq!((answer.status, answer.text().contains("enable_script_checks")), (status, status == 403));
+        assert_eq!((answer.status, answer.text().contains("enable_script_checks")), (status, status == 400));
         agent.end(Signal::KILL);
     }
 }
@@ -242,8 +242,7 @@ fn check_compares_the_name_and_the_addresses() {
         (json!({"node_name": "b"}), json!(["node_name"])),
         (json!({"bind_addr": "127.0.0.3"}), json!(["advertise_addr"])),
         (json!({"ports": {"serf_lan": 9301, "dns": -1}}), json!(["LAN gossip", "DNS"])),
-        (json!({"server": true, "bootstrap": true, "ports": {"serf_wan": 0}}), json!(["WAN gossip"])),
-        (json!({"acl_token": "a", "acl": {"tokens": {"default": "b"}}}), json!(["acl.tokens.default"])),
+        (json!({"server": true, "bootstrap": true, "ports": {"serf_wan": 8302}}), json!(["WAN gossip"])),
     ] {
         write(files.path(), "2.json", change);
         let output = run(consul, &["migrate", "check", "-format=json", &config_dir]);

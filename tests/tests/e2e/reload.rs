@@ -61,7 +61,12 @@ fn reload_changes_tokens_and_lists_settings_that_need_a_restart() {
 
 #[test]
 fn commands_are_turned_off_at_once_and_on_only_with_their_guards() {
-    let running = Configured::start(&json!({ "exec": { "only_named_commands": true } }));
+    let enabling = |mut config: Value| {
+        config["disable_remote_exec"] = false.into();
+        config["enable_script_checks"] = true.into();
+        config
+    };
+    let running = Configured::start(&enabling(json!({ "exec": { "only_named_commands": true } })));
     let script = br#"{"Name": "a", "Args": ["true"], "Interval": "1h"}"#;
     // The job is malformed, so an agent that accepts jobs answers 400.
     let statuses = || {
@@ -71,22 +76,22 @@ fn commands_are_turned_off_at_once_and_on_only_with_their_guards() {
         ]
     };
     assert_eq!(statuses(), [400, 200]);
-    assert_eq!(running.reload(&json!({ "disable_remote_exec": true, "enable_script_checks": false })), "");
+    assert_eq!(running.reload(&json!({})), "");
     assert_eq!(statuses(), [403, 400]);
 
     for _ in 0..2 {
-        let said = running.reload(&json!({ "acl": { "enabled": true } }));
+        let said = running.reload(&enabling(json!({ "acl": { "enabled": true } })));
         assert!(said.ends_with("restart: enable_script_checks, disable_remote_exec, acl.enabled\n"), "{said}");
         assert_eq!(statuses(), [403, 400]);
     }
 
     // Only the engine can tell that the service is missing.
-    let orphan = json!({ "check": { "name": "b", "ttl": "1h", "service_id": "missing" } });
+    let orphan = enabling(json!({ "check": { "name": "b", "ttl": "1h", "service_id": "missing" } }));
     fs::write(&running.file, orphan.to_string()).unwrap();
     assert_eq!(running.agent.ask("PUT", "/v1/agent/reload", b"").status, 500);
     assert_eq!(statuses(), [403, 400]);
 
-    assert_eq!(running.reload(&json!({})), "");
+    assert_eq!(running.reload(&enabling(json!({}))), "");
     assert_eq!(statuses(), [400, 200]);
 }
 

@@ -1,109 +1,108 @@
-//! Tests which users of the agent's machine may run commands through the HTTP API by default.
+//! Tests that the HTTP API runs a command only if a setting allows it, also after an upgrade from 0.7.0.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
+use std::path::Path;
 
 use lictor_tests::agent::{Signal, server_options};
-use lictor_tests::{Agent, binary, require, require_program, until};
-use serde_json::json;
+use lictor_tests::{Agent, require, until};
+use serde_json::{Value, json};
 
-const REGISTER: &str = "/v1/agent/check/register";
-const SCRIPT: &str = r#"{"Name": "script", "Args": ["true"], "Interval": "1h"}"#;
-const OTHER_USER: u32 = 4242;
+use super::releases::{LATEST, unpack};
 
-fn can_switch_user() -> bool {
-    require_program("curl") && require("root", Command::new("true").uid(OTHER_USER).status()).is_some()
+/// Returns a service whose check creates the file `marker` every second.
+fn service(name: &str, marker: &Path) -> Value {
+    json!({ "Name": name, "Check": { "Args": ["touch", marker], "Interval": "1s" } })
 }
 
-/// Sends a PUT request as another user. Returns the response's body, followed by its status.
-fn put_as_other_user(agent: &Agent, path: &str, body: &str, options: &[&str]) -> String {
-    let mut curl = Command::new("curl");
-    curl.uid(OTHER_USER).args(["-qs", "--noproxy", "*", "-w", " %{http_code}", "-X", "PUT", "-d", body]).args(options);
-    String::from_utf8(curl.arg(format!("http://{}{path}", agent.address())).output().unwrap().stdout).unwrap()
+/// Registers a service, and returns whether the agent has accepted it. A refusal must name the setting.
+fn register(agent: &Agent, service: &Value) -> bool {
+    let answer = agent.ask("PUT", "/v1/agent/service/register", service.to_string().as_bytes());
+    assert!(answer.status == 200 || answer.text().contains("enable_script_checks"), "{answer:?}");
+    answer.status == 200
 }
 
-fn assert_refused(answer: &str, setting: &str) {
-    assert!(answer.ends_with(" 403") && answer.contains(setting), "{answer}");
-}
-
-fn has_script(agent: &Agent) -> bool {
-    agent.get("/v1/agent/checks").json()["script"].is_object()
+fn wait_for_run(marker: &Path) {
+    let _ = fs::remove_file(marker);
+    until("the script runs", || marker.exists().then_some(()));
 }
 
 #[test]
-fn new_directory_refuses_other_users_and_an_old_one_warns() {
-    if !can_switch_user() {
-        return;
-    }
+fn upgrade_keeps_stored_scripts_and_new_ones_need_the_setting() {
+    let Some(released) = require("released-binaries", unpack(LATEST)) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let [stored, new, in_file] = ["stored", "new", "in-file"].map(|name| directory.path().join(name));
+    let mut options = server_options(&directory.path().join("data"));
+    options
+        .push(format!(r#"-hcl=check {{ name = "file" interval = "1s" args = ["touch", "{}"] }}"#, in_file.display()));
+
+    let agent = Agent::start_build(&released, &options);
+    agent.wait_for_leader();
+    assert!(register(&agent, &service("stored", &stored)));
+    agent.end(Signal::TERM);
+
+    let agent = Agent::start(&options);
+    wait_for_run(&stored);
+    wait_for_run(&in_file);
+    assert!(register(&agent, &service("stored", &stored)), "the definition is unchanged");
+    assert!(!register(&agent, &service("stored", &new)), "the command differs");
+    assert!(!register(&agent, &service("new", &stored)), "the check is new");
+    let docker = json!({ "Name": "new", "Check": { "DockerContainerID": "c", "Args": ["true"], "Interval": "1s" } });
+    assert!(!register(&agent, &docker));
+    agent.end(Signal::TERM);
+
+    // The changelog's step.
+    let agent = Agent::start(&[&options[..], &["-hcl=enable_script_checks=true".to_owned()]].concat());
+    assert!(register(&agent, &service("new", &new)) && register(&agent, &service("stored", &stored)));
+    wait_for_run(&new);
+    agent.end(Signal::TERM);
+
+    // Only the script that needed the setting stops without it.
+    let agent = Agent::start(&options);
+    wait_for_run(&stored);
+    let check = &agent.get("/v1/agent/checks").json()["service:new"];
+    assert!(check["Status"] == "critical" && check["Output"].to_string().contains("enable_script_checks"), "{check}");
+    assert!(!register(&agent, &service("new", &new)));
+}
+
+#[test]
+fn development_mode_runs_commands_only_if_they_are_enabled() {
+    let directory = tempfile::tempdir().unwrap();
+    let marker = directory.path().join("ran");
+    let job = json!({ "Args": ["touch", marker], "Wait": "20s" }).to_string();
+
+    let agent = Agent::dev();
+    agent.wait_for_catalog("");
+    assert!(!register(&agent, &service("web", &marker)));
+    let refused = agent.ask("PUT", "/v1/exec", job.as_bytes());
+    assert!(refused.status == 403 && refused.text().contains("disable_remote_exec"), "{refused:?}");
+    assert_eq!(agent.get("/v1/agent/members?all-tags").json()[0]["Tags"]["exec"], "0");
+
+    // The changelog's step.
+    let agent = Agent::start(&["-dev", "-hcl=disable_remote_exec=false"]);
+    agent.wait_for_catalog("");
+    assert_eq!(agent.ask("PUT", "/v1/exec", job.as_bytes()).status, 200);
+    assert!(marker.exists());
+}
+
+#[test]
+fn upgrade_closes_the_listings_that_reached_a_blocked_key() {
+    let Some(released) = require("released-binaries", unpack(LATEST)) else { return };
     let directory = tempfile::tempdir().unwrap();
     let options = server_options(directory.path());
-    for _ in 0..2 {
-        let agent = Agent::start(&options);
+    let blocking = [&options[..], &[r#"-hcl=http_config { block_endpoints = ["/v1/kv/secret"] }"#.to_owned()]].concat();
+    let statuses = |agent: &Agent| {
         agent.wait_for_leader();
-        assert_refused(&put_as_other_user(&agent, REGISTER, SCRIPT, &[]), "enable_script_checks");
-        assert_eq!(put_as_other_user(&agent, REGISTER, r#"{"Name": "ttl", "TTL": "1h"}"#, &[]), " 200");
-        assert_eq!(agent.ask("PUT", REGISTER, SCRIPT.as_bytes()).status, 200);
-        agent.end(Signal::KILL);
-    }
+        ["/v1/kv/?recurse", "/v1/snapshot", "/v1/kv/app/?recurse"].map(|target| agent.get(target).status)
+    };
 
-    // Another user's script runs only as long as the setting allows it.
-    let agent = Agent::start(&[&options[..], &["-enable-script-checks".to_owned()]].concat());
-    assert_eq!(put_as_other_user(&agent, REGISTER, SCRIPT, &[]), " 200");
-    agent.end(Signal::KILL);
-    let agent = Agent::start(&options);
-    let checks = agent.get("/v1/agent/checks").json();
-    assert_eq!(checks["script"]["Status"], "critical");
-    assert!(checks["script"]["Output"].as_str().unwrap().contains("enable_script_checks"));
-    agent.end(Signal::KILL);
-
-    // Earlier releases did not write this file.
-    fs::remove_file(directory.path().join("agent/strict-scripts")).unwrap();
-    let agent = Agent::start(&options);
-    assert_eq!(put_as_other_user(&agent, REGISTER, SCRIPT, &[]), " 200");
-    let warning = "Every local user can run commands";
-    until("the log warns", || agent.output().contains(warning).then_some(()));
-    until("the status warns", || {
-        let address = format!("-http-addr={}", agent.address());
-        let status = Command::new(binary::lictor()).args(["status", &address]).output().unwrap();
-        String::from_utf8_lossy(&status.stdout).contains(warning).then_some(())
-    });
-}
-
-#[test]
-fn development_mode_runs_commands_only_for_its_own_user() {
-    if !can_switch_user() {
-        return;
-    }
-    let directory = tempfile::tempdir().unwrap();
-    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    let socket = directory.path().join("http.sock").display().to_string();
-    let listeners =
-        format!(r#"-hcl=addresses {{ http = "127.0.0.1 unix://{socket}" }} unix_sockets {{ mode = "777" }}"#);
-    let agent = Agent::start(&["-dev", &listeners]);
+    let agent = Agent::start_build(&released, &blocking);
     agent.wait_for_leader();
+    agent.put("/v1/kv/app/a", b"1");
+    assert_eq!(statuses(&agent), [200; 3]);
+    agent.end(Signal::TERM);
 
-    for options in [&[][..], &["--unix-socket", &socket]] {
-        assert_refused(&put_as_other_user(&agent, REGISTER, SCRIPT, options), "enable_script_checks");
-        assert_refused(
-            &put_as_other_user(&agent, "/v1/exec", r#"{"Command": "true"}"#, options),
-            "disable_remote_exec",
-        );
-        assert_refused(&put_as_other_user(&agent, "/v1/event/fire/_rexec", "{}", options), "disable_remote_exec");
-    }
-    assert!(!has_script(&agent));
-}
-
-#[test]
-fn http_check_does_not_count_as_the_agents_own_user() {
-    let agent = Agent::dev();
-    let url = format!("http://{}{REGISTER}", agent.address());
-    let check = json!({ "Name": "relay", "HTTP": url, "Method": "PUT", "Body": SCRIPT, "Interval": "1s" });
-    assert_eq!(agent.ask("PUT", REGISTER, check.to_string().as_bytes()).status, 200);
-    until("the agent refuses its own check", || {
-        let checks = agent.get("/v1/agent/checks").json();
-        checks["relay"]["Output"].as_str()?.contains("cannot identify the caller").then_some(())
-    });
-    assert!(!has_script(&agent));
+    let agent = Agent::start(&blocking);
+    assert_eq!(statuses(&agent), [403, 403, 200]);
+    agent.end(Signal::TERM);
+    assert_eq!(statuses(&Agent::start(&options)), [200; 3]);
 }

@@ -4,13 +4,14 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 
-use lictor_tests::agent::Signal;
-use lictor_tests::cluster::{client, joining};
+use lictor_tests::agent::{Process, Signal};
+use lictor_tests::cluster::{client, joining, server_of};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, Answer, binary, uninterrupted, until};
+use lictor_tests::{Agent, Answer, binary, require, uninterrupted, until};
 use serde_json::{Value, json};
 
 use super::acl::configured;
+use super::releases::{LATEST, unpack};
 
 const MIB: usize = 1 << 20;
 
@@ -152,9 +153,12 @@ fn blocked_endpoints_cannot_be_reached_indirectly() {
         let page = agent.get(&format!("/ui/dc1/{page}"));
         assert!(page.status == 200 && !page.text().contains("blocked by"), "{}", page.text());
     }
-    assert_eq!(agent.get("/v1/kv/?keys").json(), json!(["public"]));
-    assert_eq!(txn(&agent, &[json!({ "Verb": "set", "Key": "secret-name" })]).status, 200);
-    assert!(!agent.get("/ui/dc1/kv/").text().contains("secret-name"));
+    assert_eq!(agent.get("/v1/kv/p?keys").json(), json!(["public"]));
+    let set = |key: &str| txn(&agent, &[json!({ "Verb": "set", "Key": key })]).status;
+    assert_eq!((set("secret-name"), set("public")), (403, 200));
+    for target in ["/v1/kv/?keys", "/v1/kv/app?recurse", "/v1/snapshot"] {
+        assert_eq!(agent.get(target).status, 403, "{target}");
+    }
     for target in
         ["/ui/dc1/keys/export", "/ui/dc1/keys/delete?name=app/", "/v1/changes?prefix=", "/v1/history/kv/?recurse"]
     {
@@ -164,9 +168,56 @@ fn blocked_endpoints_cannot_be_reached_indirectly() {
     assert!(said.contains("http_config.block_endpoints") && !said.contains("ACL"), "{said}");
 
     let (is_valid, said) = validate(json!({ "http_config": { "block_endpoints": ["/kv/"] } }));
-    assert!(is_valid && said.contains("blocks nothing"), "{said}");
+    assert!(!is_valid && said.contains("blocks nothing"), "{said}");
     let (is_valid, said) = validate(json!({ "http_config": { "block_endpoints": ["v1/acl"] } }));
     assert!(!is_valid && said.contains("no request path starts with \"v1/acl\""), "{said}");
+}
+
+/// Returns mistakes that release 0.7.0 accepted, each with its correction and the key that the refusal names.
+fn mistaken_guards() -> [(Value, Value, &'static str); 6] {
+    let blocked = |entry: &str| json!({ "http_config": { "block_endpoints": [entry] } });
+    let (off, token) = (json!({ "enabled": false }), json!({ "initial_management": "root" }));
+    [
+        (json!({ "service": { "name": "a", "acl": off } }), json!({ "service": { "name": "a" }, "acl": off }), "acl"),
+        (json!({ "audit": { "enabeld": true } }), json!({ "audit": { "enabled": true } }), "audit.enabeld"),
+        (json!({ "tls": { "https": { "verify_server_hostname": true } } }), json!({}), "verify_server_hostname"),
+        (blocked("/kv/secret"), blocked("/v1/kv/secret"), "block_endpoints"),
+        (json!({ "acl": { "tokens": token } }), json!({ "acl": { "tokens": token, "enabled": false } }), "acl.enabled"),
+        (json!({ "ui": true, "ui_config": off }), json!({ "ui_config": off }), "ui_config.enabled"),
+    ]
+}
+
+#[test]
+fn mistaken_guard_fails_a_reload() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = server(directory.path(), &json!({}), &[]);
+    for (mistake, corrected, key) in mistaken_guards() {
+        let refused = reload(&agent, directory.path(), "server", &mistake);
+        assert!(refused.status == 500 && refused.text().contains(key), "{mistake}: {}", refused.text());
+        assert_eq!(reload(&agent, directory.path(), "server", &corrected).status, 200, "{corrected}");
+    }
+}
+
+#[test]
+fn mistaken_guard_stops_the_upgrade_until_it_is_corrected() {
+    let Some(released) = require("released-binaries", unpack(LATEST)) else { return };
+    for (mistake, corrected, key) in mistaken_guards() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = |config: &Value| configured(directory.path(), server_of(1, "s", directory.path()), config);
+        let old = Agent::start_build(&released, &options(&mistake));
+        old.wait_for_leader();
+        old.put("/v1/kv/a", b"kept");
+        old.end(Signal::TERM);
+
+        let (is_valid, said) = validate(mistake.clone());
+        assert!(!is_valid && said.contains(key), "{mistake}: {said}");
+        let mut refused = Process::agent(&options(&mistake));
+        assert!(!refused.wait().success() && refused.output().contains(key), "{mistake}: {}", refused.output());
+
+        let new = Agent::start(&options(&corrected));
+        new.wait_for_leader();
+        assert_eq!(new.get("/v1/kv/a?raw").text(), "kept", "{corrected}");
+    }
 }
 
 #[test]

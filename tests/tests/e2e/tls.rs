@@ -1,6 +1,7 @@
 //! Tests of certificate creation with `lictor tls`, the API over HTTPS and Unix sockets, and mutual TLS between agents.
 
 mod authorities;
+mod server_names;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -96,8 +97,8 @@ fn tls_commands_create_certificates_and_never_overwrite_them() {
 fn https_serves_verifying_clients_and_explains_failures() {
     let (authority, other) = (Authority::new(), Authority::new());
     authority.run(&["cert", "create", "-server"]);
-    let config = authority.config("agent.json", "dc1-server-consul-0", &json!({ "ports": { "https": 0 } }));
-    let agent = Agent::start(&["-dev", &config]);
+    let config = authority.config("agent.json", "dc1-server-consul-0", &json!({}));
+    let agent = Agent::start(&["-dev", "-https-port=0", &config]);
     agent.wait_for_leader();
     let address = format!("https://127.0.0.1:{}", https_port(&agent));
     let ca = format!("-ca-file={}", authority.text("consul-agent-ca.pem"));
@@ -138,8 +139,8 @@ fn local_clients_get_gzip_only_over_https() {
     }
     let authority = Authority::new();
     authority.run(&["cert", "create", "-server"]);
-    let config = authority.config("agent.json", "dc1-server-consul-0", &json!({ "ports": { "https": 0 } }));
-    let agent = Agent::start(&["-dev", &config]);
+    let config = authority.config("agent.json", "dc1-server-consul-0", &json!({}));
+    let agent = Agent::start(&["-dev", "-https-port=0", &config]);
     agent.wait_for_leader();
     agent.put("/v1/kv/a", &vec![b'x'; 400_000]);
     let secure = format!("https://127.0.0.1:{}", https_port(&agent));
@@ -159,8 +160,9 @@ fn verify_incoming_https_requires_a_client_certificate() {
     authority.run(&["cert", "create", "-server"]);
     authority.run(&["cert", "create", "-cli"]);
     other.run(&["cert", "create", "-cli"]);
-    let settings = json!({ "ports": { "https": 0 }, "verify_incoming_https": true });
-    let agent = Agent::start(&["-dev", &authority.config("agent.json", "dc1-server-consul-0", &settings)]);
+    let settings = json!({ "verify_incoming_https": true });
+    let agent =
+        Agent::start(&["-dev", "-https-port=0", &authority.config("agent.json", "dc1-server-consul-0", &settings)]);
     agent.wait_for_leader();
     agent.put("/v1/kv/a", b"1");
     let address = format!("https://127.0.0.1:{}", https_port(&agent));
@@ -202,7 +204,7 @@ fn verify_incoming_https_requires_a_client_certificate() {
         until(why, || agent.output().contains(why).then_some(()));
     }
     for verifies in [false, true] {
-        let settings = json!({ "ports": { "https": 0 }, "verify_incoming_https": verifies });
+        let settings = json!({ "verify_incoming_https": verifies });
         authority.config("agent.json", "dc1-server-consul-0", &settings);
         assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").text(), "");
         assert_eq!(get(None) == "1\n", !verifies, "after a reload");
@@ -214,8 +216,8 @@ fn certificates_are_reloaded_without_dropping_connections() {
     let (old, new) = (Authority::new(), Authority::new());
     old.run(&["cert", "create", "-server"]);
     new.run(&["cert", "create", "-server"]);
-    let config = old.config("agent.json", "dc1-server-consul-0", &json!({ "ports": { "https": 0 } }));
-    let agent = Agent::start(&["-dev", &config]);
+    let config = old.config("agent.json", "dc1-server-consul-0", &json!({}));
+    let agent = Agent::start(&["-dev", "-https-port=0", &config]);
     agent.wait_for_leader();
     let address = format!("https://127.0.0.1:{}", https_port(&agent));
     let trusting = |authority: &Authority, args: &[&str]| {
@@ -288,8 +290,9 @@ fn https_may_use_a_certificate_from_another_ca() {
     let own = json!({
         "cert_file": web.text("dc1-server-consul-0.pem"), "key_file": web.text("dc1-server-consul-0-key.pem")
     });
-    let settings = json!({ "ports": { "https": 0 }, "verify_outgoing": true, "tls": { "https": own } });
-    let agent = Agent::start(&["-dev", &agents.config("agent.json", "dc1-server-consul-0", &settings)]);
+    let settings = json!({ "verify_outgoing": true, "tls": { "https": own } });
+    let agent =
+        Agent::start(&["-dev", "-https-port=0", &agents.config("agent.json", "dc1-server-consul-0", &settings)]);
     agent.wait_for_leader();
     let address = format!("https://127.0.0.1:{}", https_port(&agent));
     let trusting = |authority: &Authority| {

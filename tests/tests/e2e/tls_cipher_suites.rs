@@ -15,12 +15,9 @@ fn https_accepts_only_the_listed_suites() {
     }
     let authority = Authority::new();
     authority.run(&["cert", "create", "-server"]);
-    let configure = |mut settings: Value| {
-        settings["ports"] = json!({ "https": 0 });
-        authority.config("agent.json", "dc1-server-consul-0", &settings)
-    };
+    let configure = |settings: Value| authority.config("agent.json", "dc1-server-consul-0", &settings);
     let list = "TLS_RSA_WITH_AES_128_CBC_SHA, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384";
-    let agent = Agent::start(&["-dev", &configure(json!({ "tls_cipher_suites": list }))]);
+    let agent = Agent::start(&["-dev", "-https-port=0", &configure(json!({ "tls_cipher_suites": list }))]);
     until("the obsolete suite is reported", || {
         agent.output().contains("ignoring obsolete cipher suites").then_some(())
     });

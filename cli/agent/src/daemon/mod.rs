@@ -20,6 +20,7 @@ pub use args::Args;
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Call, Response};
 use lictor_core::io::Notice;
+use lictor_core::trust::{Pool, Trust};
 use lictor_runtime::guard::Guard;
 use lictor_runtime::{Handle, Runtime};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
@@ -245,6 +246,21 @@ async fn start(inputs: Inputs, plan: Arc<Plan>, log: Log, startup: Startup) -> R
     Ok(daemon.run(ending, restart).await)
 }
 
+/// Logs what unauthenticated hosts can do through the ports between agents.
+fn warn_of_open_ports(trust: &Trust) {
+    if !trust.is_open_to_private_networks() {
+        return;
+    }
+    let effect = match trust.admits_servers(Pool::Lan) {
+        true => "so any such host can control the cluster",
+        false => "so this server admits no other server",
+    };
+    warn!(
+        "agent: the cluster ports accept unauthenticated connections from private networks, {effect}. Set encrypt (the \
+         gossip key) or verify_incoming (TLS) in the configuration (see docs/guide/security.md)"
+    );
+}
+
 /// Reports that a signal has stopped the agent during startup.
 fn interrupted(signal: Signal) -> ExitReason {
     say(&format!("==> Caught signal: {}", signal_name(signal)));
@@ -275,13 +291,7 @@ impl Daemon {
                 info!("agent: Consul agent running!");
             }
             tokio::spawn(warn_without_cluster(self.agent.plan.clone(), self.agent.running.handle()));
-            if self.agent.plan.accepts_unauthenticated_peers(self.agent.running.has_keyring) {
-                warn!(
-                    "agent: the cluster ports accept unauthenticated connections, so anyone who can reach them can \
-                     control the cluster. Set encrypt (the gossip key) or verify_incoming (TLS) in the \
-                     configuration (see docs/guide/security.md)"
-                );
-            }
+            warn_of_open_ports(&self.agent.plan.trust());
             self.agent.start_watches();
             notify::report(State::Ready);
             end = Some(self.wait_for_end(&mut ending, &mut restart).await);
@@ -513,7 +523,7 @@ fn banner(plan: &Plan, running: &Running) -> String {
         ("Cluster Addr", format!("{} (LAN: {}{wan}{server})", plan.peer_addresses.advertise, running.ports.gossip)),
         (
             "Gossip encrypt",
-            format!("{}, RPC-TLS: {}, TLS-Incoming: {}", running.has_keyring, tls.verify_outgoing, tls.verify_incoming),
+            format!("{}, RPC-TLS: {}, TLS-Incoming: {}", plan.has_keyring(), tls.verify_outgoing, tls.verify_incoming),
         ),
     ];
     let rows = rows.into_iter().chain(ui_url(plan, running).map(|url| ("Web UI", url)));

@@ -181,8 +181,6 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of health checks on this agent, by state: `passing`, `warning` or `critical`."),
         row(Gauge, "lictor.catalog.in_sync", "", |r| one(r.agent.is_in_sync),
             "1 if the catalog is in sync with this agent's services and checks, otherwise 0."),
-        row(Gauge, "lictor.scripts.open", "", |r| one(r.findings.count(status::Kind::OpenScripts)),
-            "1 if every local user may register script checks although no setting allows that, otherwise 0."),
     ]),
     ("Gossip", &[
         row(Gauge, "consul.members.servers", "datacenter", |r| of_datacenter(r, Some(r.agent.lan.live_servers)),

@@ -10,30 +10,40 @@ use crate::settings::PartialConfig;
 /// The error for an invalid ACL datacenter name.
 const INVALID_DATACENTER: &str = "ACL datacenter must be alpha-numeric with underscores and hypens only";
 
-/// The error that a server reports if its default policy is `deny` but access control is disabled.
-const UNPROTECTED: &str = "acl_default_policy is \"deny\", but access control is disabled, so every request would be \
-                           allowed. To enable access control, set acl.enabled to true, or set acl_datacenter to the \
-                           datacenter that stores the ACL tokens. To run without access control, set acl.enabled to \
-                           false";
-
 const OPEN_BOOTSTRAP: &str = "acl.msp_disable_bootstrap is set, but only an initial management token disables the ACL \
                               bootstrap: set acl.tokens.initial_management, or remove acl.msp_disable_bootstrap";
 
-/// Builds the ACL configuration for an agent in the datacenter `own`. If access control is disabled, a default policy
-/// of `deny` is an error on a server. Other ACL settings that have no effect cause only warnings.
+impl PartialConfig {
+    /// Returns whether agents, nodes and sessions are protected only by the default of `acl_enforce_version_8`, where
+    /// releases up to 0.7.0 left them open.
+    pub(crate) fn enforces_version_8_by_new_default(&self) -> bool {
+        let has_datacenter = self.acl_datacenter.as_ref().is_some_and(|name| !name.is_empty());
+        has_datacenter && self.acl_enabled != Some(true) && self.acl_enforce_version_8.is_none()
+    }
+}
+
+/// Builds the ACL configuration for an agent in the datacenter `own`. Fails if a guard is set although access control
+/// is disabled, unless `acl.enabled` is explicitly false.
 pub(crate) fn plan(
     config: &PartialConfig,
     own: &str,
     is_server: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Acl, String> {
-    let is_meant_to_be_off = config.acl_enabled == Some(false);
     let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let named = match (given(&config.acl_datacenter), config.acl_enabled) {
+    let named = match (given(&config.acl_datacenter), given(&config.primary_datacenter)) {
+        (Some(old), Some(new)) if !old.eq_ignore_ascii_case(&new) => {
+            return Err(format!(
+                "acl_datacenter is {old:?}, but primary_datacenter is {new:?}: set both to the datacenter that stores \
+                 the ACL tokens"
+            ));
+        }
         (Some(name), _) => Some(name),
-        (None, Some(true)) => Some(given(&config.primary_datacenter).unwrap_or_else(|| own.to_owned())),
-        (None, _) => None,
+        (None, primary) => (config.acl_enabled == Some(true)).then(|| primary.unwrap_or_else(|| own.to_owned())),
     };
+    let is_on = named.is_some();
+    // A token is cached together with its policies and roles.
+    let ttls = [config.acl_ttl, config.acl_policy_ttl, config.acl_role_ttl];
     let acl = Acl {
         datacenter: named.map(|name| datacenter(&name)).transpose().map_err(|_| INVALID_DATACENTER.to_owned())?,
         by_default: by_default(&config.acl_default_policy()?)?,
@@ -46,50 +56,50 @@ pub(crate) fn plan(
         dns_token: given(&config.acl_dns_token),
         config_file_token: given(&config.acl_config_file_token),
         enforced: Enforced {
-            // Users of the `acl` object expect the behaviour of the Consul releases that introduced that object.
-            version_8: config.acl_enforce_version_8.unwrap_or(config.acl_enabled == Some(true)),
+            version_8: config.acl_enforce_version_8.unwrap_or(is_on),
             key_list: config.acl_enable_key_list_policy()?,
         },
-        ttl: [config.acl_ttl, config.acl_policy_ttl, config.acl_role_ttl]
-            .into_iter()
-            .flatten()
-            .min()
-            .map(|ttl| ttl.min(config.acl_ttl.unwrap_or(Acl::TTL))),
+        ttl: ttls.map(|ttl| ttl.unwrap_or(Acl::TTL)).into_iter().min().filter(|ttl| *ttl != Acl::TTL),
         refuses_openly: config.acl_enabled == Some(true),
         persists_tokens: config.acl_enable_token_persistence()?,
     };
-    if !acl.is_on() && !is_meant_to_be_off {
-        let denies = acl.by_default == DefaultPolicy::Deny;
-        if denies && is_server {
-            return Err(UNPROTECTED.to_owned());
-        }
-        let idle = [
-            ("acl_default_policy", denies),
-            ("acl_down_policy", acl.when_down == DownPolicy::Deny),
-            ("acl_enable_key_list_policy", acl.enforced.key_list),
-            ("acl_enforce_version_8", acl.enforced.version_8),
-            ("acl_master_token", acl.master_token.is_some()),
-        ];
-        let idle: Vec<&str> = idle.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key).collect();
-        if !idle.is_empty() {
-            let keys = idle.join(", ");
-            warnings.push(format!(
-                "access control is disabled, so every request is allowed and these settings have no effect: {keys}. \
-                 Set acl_datacenter to enable access control"
-            ));
+    if !is_on && config.acl_enabled.is_none() {
+        refuse_idle_guards(&acl)?;
+        // This setting only changes the meaning of rules, so it does not show that access was meant to be restricted.
+        if acl.enforced.key_list {
+            warnings.push("acl.enable_key_list_policy has no effect, because access control is disabled".to_owned());
         }
     }
     let is_primary = is_server && acl.datacenter.as_deref() == Some(own);
     if config.acl_disable_bootstrap()? && is_primary && acl.master_token.is_none() {
         return Err(OPEN_BOOTSTRAP.to_owned());
     }
-    if acl.is_on() && !acl.enforced.version_8 {
-        let open = "ACLs are not enforced for agents, nodes and sessions. Anyone without a token can control agents, \
-            change nodes and sessions, and run commands by registering a script check. Set acl_enforce_version_8 to \
-            true to restrict these operations";
+    if is_on && !acl.enforced.version_8 {
+        let open = "acl_enforce_version_8 is false, so anyone without a token can control agents, and change nodes and \
+                    sessions: remove the setting to restrict these operations";
         warnings.push(open.to_owned());
     }
     Ok(acl)
+}
+
+/// Fails if the configuration of an agent without access control has a setting that is meant to restrict requests.
+fn refuse_idle_guards(acl: &Acl) -> Result<(), String> {
+    let guards = [
+        ("acl.default_policy (acl_default_policy)", acl.by_default == DefaultPolicy::Deny),
+        ("acl.down_policy (acl_down_policy)", acl.when_down == DownPolicy::Deny),
+        ("acl_enforce_version_8", acl.enforced.version_8),
+        ("acl.tokens.initial_management (acl_master_token)", acl.master_token.is_some()),
+    ];
+    let idle: Vec<&str> = guards.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key).collect();
+    if idle.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "access control is disabled, so every request would be allowed in spite of {}. To enable access control, set \
+         acl.enabled to true, or set acl_datacenter to the datacenter that stores the ACL tokens. To run without access \
+         control, set acl.enabled to false",
+        idle.join(", ")
+    ))
 }
 
 fn by_default(policy: &str) -> Result<DefaultPolicy, String> {
@@ -210,6 +220,7 @@ mod tests {
             (json!({ "acl_default_policy": "extend-cache" }), "Unsupported default ACL policy"),
             (json!({ "acl_down_policy": "maybe" }), "Unsupported down ACL policy: maybe"),
             (json!({ "acl_datacenter": "a b" }), "ACL datacenter must be alpha-numeric"),
+            (json!({ "acl_datacenter": "a", "primary_datacenter": "b" }), "set both to the datacenter"),
             (json!({ "acl_ttl": "soon" }), "'acl_ttl' must be a duration"),
             (json!({ "acl": true }), "'acl' must be an object"),
             (json!({ "acl": { "tokens": "t" } }), "'acl.tokens' must be an object"),
@@ -228,55 +239,55 @@ mod tests {
     }
 
     #[test]
-    fn checks_are_protected_only_with_enforced_default_deny() {
-        let guards = |object: Value| planned(&object).unwrap().0.guards_checks();
-        assert!(guards(json!({ "acl": { "enabled": true, "default_policy": "deny" } })));
-        for open in [
-            json!({ "acl_enforce_version_8": true, "acl_default_policy": "deny" }),
-            json!({ "acl": { "enabled": true } }),
-            json!({ "acl_datacenter": "dc1", "acl_default_policy": "deny" }),
+    fn guards_need_access_control_unless_it_is_explicitly_off() {
+        for (guard, key) in [
+            (json!({ "acl_default_policy": "deny", "acl_datacenter": "" }), "acl_default_policy"),
+            (json!({ "acl": { "default_policy": "deny" }, "primary_datacenter": "dc1" }), "acl.default_policy"),
+            (json!({ "acl": { "down_policy": "deny" } }), "acl.down_policy"),
+            (json!({ "acl_enforce_version_8": true }), "acl_enforce_version_8"),
+            (json!({ "acl": { "tokens": { "initial_management": "m" } } }), "acl.tokens.initial_management"),
         ] {
-            assert!(!guards(open.clone()), "{open}");
+            for is_server in [false, true] {
+                let error = planned_for(is_server, &guard).unwrap_err();
+                assert!(error.contains(key) && error.contains("set acl.enabled to false"), "{guard}: {error}");
+                for is_enabled in [false, true] {
+                    let mut explicit = guard.clone();
+                    explicit["acl"]["enabled"] = json!(is_enabled);
+                    assert_eq!(planned_for(is_server, &explicit).unwrap().1, "", "{explicit}");
+                }
+            }
+        }
+        assert!(planned(&json!({ "acl_enable_key_list_policy": true })).unwrap().1.contains("has no effect"));
+        assert!(planned(&json!({ "acl_default_policy": "allow", "acl_token": "t", "acl_agent_token": "a" })).is_ok());
+    }
+
+    #[test]
+    fn agents_nodes_and_sessions_are_protected_by_default() {
+        for (object, is_enforced, is_new) in [
+            (json!({ "acl_datacenter": "dc1" }), true, true),
+            (json!({ "acl_datacenter": "dc1", "primary_datacenter": "DC1", "acl": { "enabled": true } }), true, false),
+            (json!({ "acl_datacenter": "dc1", "acl_enforce_version_8": true }), true, false),
+            (json!({ "acl_datacenter": "dc1", "acl_enforce_version_8": false }), false, false),
+        ] {
+            let (acl, warnings) = planned(&object).unwrap();
+            assert_eq!((acl.enforced.version_8, warnings.is_empty()), (is_enforced, is_enforced), "{object}");
+            let config = ParsedFile::of(object.as_object().unwrap()).unwrap().config;
+            assert_eq!(config.enforces_version_8_by_new_default(), is_new, "{object}");
         }
     }
 
     #[test]
-    fn server_that_denies_by_default_needs_access_control() {
-        for open in [
-            json!({ "acl_default_policy": "deny" }),
-            json!({ "acl_default_policy": "deny", "acl_datacenter": "", "acl_master_token": "m" }),
-            json!({ "acl": { "default_policy": "deny" }, "primary_datacenter": "dc1" }),
+    fn long_token_ttl_needs_long_ttls_for_policies_and_roles() {
+        for (acl, seconds) in [
+            (json!({}), 30),
+            (json!({ "token_ttl": "5s" }), 5),
+            (json!({ "role_ttl": "5s" }), 5),
+            (json!({ "token_ttl": "1h" }), 30),
+            (json!({ "token_ttl": "1h", "policy_ttl": "1h" }), 30),
+            (json!({ "token_ttl": "1h", "policy_ttl": "1h", "role_ttl": "10m" }), 600),
         ] {
-            assert_eq!(planned_for(true, &open), Err(UNPROTECTED.to_owned()), "{open}");
-            assert!(
-                planned(&open).unwrap().1.contains("access control is disabled"),
-                "a client agent protects no data"
-            );
-        }
-        for meant in [
-            json!({ "acl": { "enabled": false, "default_policy": "deny" } }),
-            json!({ "acl": { "enabled": false }, "acl_default_policy": "deny" }),
-            json!({ "acl": { "enabled": true, "default_policy": "deny" } }),
-            json!({ "acl_default_policy": "allow" }),
-        ] {
-            assert_eq!(planned_for(true, &meant).map(|(_, warnings)| warnings), Ok(String::new()), "{meant}");
-        }
-    }
-
-    #[test]
-    fn ineffective_settings_cause_warnings() {
-        let warning = |object: Value| planned(&object).unwrap().1;
-        assert!(warning(json!({ "acl_default_policy": "deny" })).contains("access control is disabled"));
-        assert!(warning(json!({ "acl_master_token": "m" })).contains("access control is disabled"));
-        assert!(warning(json!({ "acl_enforce_version_8": true })).contains("no effect: acl_enforce_version_8."));
-        let open = warning(json!({ "acl_datacenter": "dc1", "acl_default_policy": "deny" }));
-        assert!(open.contains("run commands") && open.contains("Set acl_enforce_version_8"), "{open}");
-        let opened = warning(json!({ "acl": { "enabled": true }, "acl_enforce_version_8": false }));
-        assert!(opened.contains("Set acl_enforce_version_8"), "{opened}");
-        for closed in
-            [json!({ "acl": { "enabled": true } }), json!({ "acl_datacenter": "dc2", "acl_enforce_version_8": true })]
-        {
-            assert_eq!(warning(closed.clone()), "", "{closed}");
+            let ttl = planned(&json!({ "acl": acl })).unwrap().0.ttl.unwrap_or(Acl::TTL);
+            assert_eq!(ttl, Duration::from_secs(seconds), "{acl}");
         }
     }
 }

@@ -5,11 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use lictor_core::discovery::{command_of, is_cloud_entry};
+use lictor_core::gossip::is_private;
+use lictor_core::migration::survey::{LastUser, Survey};
 use lictor_http::listener::SocketPermissions;
 use nix::unistd::{Group, User};
 
 use super::auto_join::check_cloud_entry;
-use super::interfaces::{self, default_route_address, is_private, private_addresses};
+use super::interfaces::{self, InterfaceAddress, default_route_address, private_addresses};
 use crate::settings::{AddressTemplate, PartialConfig};
 
 /// An address on which the HTTP API is served.
@@ -67,7 +69,7 @@ pub(super) struct AdvertisedAddresses {
 }
 
 impl PeerAddresses {
-    pub(crate) fn of(config: &PartialConfig, warnings: &mut Vec<String>) -> Result<Self, String> {
+    pub(crate) fn of(config: &PartialConfig, directory: &Survey) -> Result<Self, String> {
         let bind = ip("bind address", config.bind_addr.as_deref())?;
         let own = ip("advertise address", config.advertise_addr.as_deref())?;
         let bind = bind.unwrap_or(match own {
@@ -75,7 +77,7 @@ impl PeerAddresses {
             Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
             _ => Ipv4Addr::UNSPECIFIED.into(),
         });
-        let advertise = advertised(own, bind, warnings)?;
+        let advertise = advertised(own, bind, directory)?;
         let gossip_ip = ip("serf_lan bind address", config.serf_lan_bind.as_deref())?;
         let gossip_port = config.serf_lan_port()? as u16;
         // If gossip is bound to a specific address, advertise that address unless `advertise_addr` is set.
@@ -120,11 +122,11 @@ fn socket_address(purpose: &str, text: Option<&str>) -> Result<Option<SocketAddr
 
 /// Returns the address to advertise. This is `advertise` if it is set, and otherwise `bind`. If `bind` is a wildcard
 /// address, selects one of this machine's addresses.
-fn advertised(advertise: Option<IpAddr>, bind: IpAddr, warnings: &mut Vec<String>) -> Result<IpAddr, String> {
+fn advertised(advertise: Option<IpAddr>, bind: IpAddr, directory: &Survey) -> Result<IpAddr, String> {
     let chosen = match advertise {
         Some(address) => address,
         None if !bind.is_unspecified() => bind,
-        None => select(default_route_address(bind), &private_addresses(interfaces::addresses(), bind), warnings)?,
+        None => select(interfaces::addresses(), default_route_address(bind), bind, directory)?,
     };
     match chosen.is_unspecified() {
         true => Err(format!(
@@ -135,25 +137,31 @@ fn advertised(advertise: Option<IpAddr>, bind: IpAddr, warnings: &mut Vec<String
     }
 }
 
-/// Selects `routed`, the source address of the default route, or else the only private address.
-fn select(routed: Option<IpAddr>, private: &[IpAddr], warnings: &mut Vec<String>) -> Result<IpAddr, String> {
-    let listed = private.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" or ");
-    match (routed, private) {
-        (Some(address), _) => {
-            // Consul prefers the private address, but an upgrade must not move an existing agent.
-            if !is_private(address) && !private.is_empty() {
-                warnings.push(format!(
-                    "advertising the public address {address} of the default route: set advertise_addr to {listed} \
-                     to use the private network, or to {address} to keep this address"
-                ));
-            }
-            Ok(address)
-        }
-        (None, [only]) => Ok(*only),
+/// Selects one of this machine's addresses, in the family of `bind`. `routed` is the source address of the default route.
+///
+/// An agent keeps its address while the machine has it. A new agent prefers a private address.
+fn select(
+    machine: Vec<InterfaceAddress>,
+    routed: Option<IpAddr>,
+    bind: IpAddr,
+    directory: &Survey,
+) -> Result<IpAddr, String> {
+    let last = directory.address.filter(|last| last.is_ipv4() == bind.is_ipv4() && !last.is_loopback());
+    if let Some(last) = last.filter(|last| machine.iter().any(|found| found.is_up && found.address == *last)) {
+        return Ok(last);
+    }
+
+    // Earlier releases always followed the default route, and the peers of a public agent may not reach a private address.
+    let follows_route = directory.last_user == LastUser::EarlierRelease || last.is_some_and(|last| !is_private(last));
+    let private = private_addresses(machine, bind);
+    match (routed, private.as_slice()) {
+        (Some(routed), _) if follows_route || is_private(routed) => Ok(routed),
+        (Some(only), []) | (_, &[only]) => Ok(only),
         (None, []) => Err("cannot determine the address to advertise: set -advertise or -bind".to_owned()),
-        (None, _) => Err(format!(
-            "cannot determine the address to advertise, because this machine has several private addresses and no \
-             default route: set -advertise or -bind to {listed}"
+        _ => Err(format!(
+            "cannot determine the address to advertise, because this machine has several private addresses and the \
+             default route uses none of them: set -advertise or -bind to {}",
+            private.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" or ")
         )),
     }
 }
@@ -230,19 +238,46 @@ pub(crate) fn retry_joinable(entries: &Option<Vec<AddressTemplate>>) -> Result<V
 mod tests {
     use super::*;
 
-    #[test]
-    fn default_route_comes_before_the_only_private_address() {
-        let [public, first, second] = [[203, 0, 113, 7], [10, 0, 0, 1], [172, 17, 0, 1]].map(IpAddr::from);
-        let mut warnings = Vec::new();
-        assert_eq!(select(Some(second), &[first, second], &mut warnings), Ok(second));
-        assert_eq!(select(Some(public), &[], &mut warnings), Ok(public));
-        assert_eq!(select(None, &[first], &mut warnings), Ok(first));
-        assert!(select(None, &[first, second], &mut warnings).unwrap_err().contains("10.0.0.1 or 172.17.0.1"));
-        assert!(select(None, &[], &mut warnings).is_err());
-        assert!(warnings.is_empty());
+    const PUBLIC: &str = "203.0.113.7";
+    const FIRST: &str = "10.0.0.1";
+    const SECOND: &str = "172.17.0.1";
 
-        assert_eq!(select(Some(public), &[first], &mut warnings), Ok(public));
-        assert!(warnings[0].contains("203.0.113.7") && warnings[0].contains("advertise_addr to 10.0.0.1"));
+    /// Selects among `machine`, whose first address is that of the default route if `has_route` is set.
+    fn selected(machine: &[&str], has_route: bool, directory: &Survey) -> Result<String, String> {
+        let interface = |address: &&str| InterfaceAddress {
+            interface: "eth0".to_owned(),
+            address: address.parse().unwrap(),
+            prefix: 24,
+            is_up: true,
+            is_default: false,
+        };
+        let machine: Vec<_> = machine.iter().map(interface).collect();
+        let routed = has_route.then(|| machine[0].address);
+        select(machine, routed, Ipv4Addr::UNSPECIFIED.into(), directory).map(|address| address.to_string())
+    }
+
+    #[test]
+    fn new_agent_prefers_a_private_address() {
+        let new = |machine: &[&str], has_route| selected(machine, has_route, &Survey::default());
+        assert_eq!(new(&[SECOND, FIRST], true).unwrap(), SECOND);
+        assert_eq!(new(&[PUBLIC, FIRST], true).unwrap(), FIRST);
+        assert_eq!(new(&[PUBLIC], true).unwrap(), PUBLIC);
+        assert_eq!(new(&[FIRST], false).unwrap(), FIRST);
+        assert!(new(&[PUBLIC, FIRST, SECOND], true).unwrap_err().contains("10.0.0.1 or 172.17.0.1"));
+        assert!(new(&[], false).is_err());
+    }
+
+    #[test]
+    fn existing_directory_keeps_its_address() {
+        let earlier = Survey { last_user: LastUser::EarlierRelease, ..Survey::default() };
+        assert_eq!(selected(&[PUBLIC, FIRST], true, &earlier).unwrap(), PUBLIC);
+        for (last, expected) in
+            [(PUBLIC, PUBLIC), (FIRST, FIRST), ("203.0.113.8", PUBLIC), ("10.0.0.2", FIRST), ("127.0.0.1", FIRST)]
+        {
+            let directory =
+                Survey { last_user: LastUser::ThisRelease, address: last.parse().ok(), ..Survey::default() };
+            assert_eq!(selected(&[PUBLIC, FIRST, "127.0.0.1"], true, &directory).unwrap(), expected, "{last}");
+        }
     }
 
     #[test]
@@ -289,7 +324,7 @@ mod tests {
     fn default_bind_address_has_the_advertised_family() {
         for (advertise, bind) in [("2001:db8::1", "::"), ("192.0.2.1", "0.0.0.0")] {
             let config = PartialConfig { advertise_addr: Some(advertise.into()), ..PartialConfig::default() };
-            assert_eq!(PeerAddresses::of(&config, &mut Vec::new()).unwrap().bind.to_string(), bind);
+            assert_eq!(PeerAddresses::of(&config, &Survey::default()).unwrap().bind.to_string(), bind);
         }
     }
 }

@@ -25,12 +25,15 @@ pub(crate) struct Plan {
     pub(crate) soa: Soa,
 }
 
-/// Validates the DNS settings. `client_addr` may list several addresses. This function may block, because it resolves
+/// Validates the DNS settings. `client_addr` may list several addresses, or none. This function may block, because it resolves
 /// the host names of recursors.
 pub(crate) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, datacenter: &str) -> Result<Plan, String> {
     let own = config.dns_addr.as_deref().filter(|address| !address.is_empty());
     let mut addresses = Vec::new();
-    let found = api_addresses(own.unwrap_or(client_addr), config.dns_port()?);
+    let found = match own.unwrap_or(client_addr) {
+        "" => Ok(Vec::new()),
+        hosts => api_addresses(hosts, config.dns_port()?.number()),
+    };
     for address in found.map_err(|error| if own.is_some() { format!("addresses.dns: {error}") } else { error })? {
         match address {
             Address::Tcp(address) => addresses.push(address),
@@ -98,6 +101,7 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Port;
 
     #[test]
     fn port_and_recursors_are_read() {
@@ -116,13 +120,14 @@ mod tests {
         assert_eq!((default.options.names.domain.as_str(), default.is_required), ("consul", false));
         let recursors =
             ["8.8.8.8", "[2001:db8::1]", "10.0.0.1:5353", "localhost", "localhost:8600"].map(Into::into).to_vec();
-        let config = PartialConfig { dns_port: Some(-1), recursors: Some(recursors), ..PartialConfig::default() };
+        let config =
+            PartialConfig { dns_port: Some(Port::Number(-1)), recursors: Some(recursors), ..PartialConfig::default() };
         let disabled = plan(&config).unwrap();
         assert!(disabled.addresses.is_empty());
         let asked: Vec<String> = disabled.options.recursors.iter().map(ToString::to_string).collect();
         assert_eq!(asked, ["8.8.8.8:53", "[2001:db8::1]:53", "10.0.0.1:5353", "127.0.0.1:53", "127.0.0.1:8600"]);
         for wrong in [
-            PartialConfig { dns_port: Some(70_000), ..PartialConfig::default() },
+            PartialConfig { dns_port: Some(Port::Number(70_000)), ..PartialConfig::default() },
             PartialConfig { dns_addr: Some("here".into()), ..PartialConfig::default() },
             PartialConfig { dns_addr: Some("unix:///run/l.sock".into()), ..PartialConfig::default() },
             PartialConfig { recursors: Some(vec!["localhost:dns".into()]), ..PartialConfig::default() },

@@ -108,7 +108,6 @@ fn gossip_options(config: &PartialConfig, address: SocketAddr, settings: &Settin
 fn local(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Local, String> {
     let node_meta = config.node_meta.clone().unwrap_or_default();
     validate::node_meta(&node_meta)?;
-    let (script_checks, api_scripts) = config.scripts();
     Ok(Local {
         wan_address: addresses.advertise_wan,
         definitions: Definitions {
@@ -116,8 +115,7 @@ fn local(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Local, Str
             checks: config.checks.clone().unwrap_or_default(),
         },
         node_meta,
-        script_checks,
-        api_scripts,
+        script_checks: config.script_checks(),
         output_interval: config.check_update_interval()?,
         reap_interval: config.check_reap_interval()?,
         ..Local::default()

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use lictor_core::gossip::is_private;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
@@ -51,15 +52,6 @@ pub(super) fn default_route_address(bind: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind(SocketAddr::new(bind, 0)).ok()?;
     socket.connect(target).ok()?;
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
-}
-
-/// Returns whether an address is in a private range.
-pub(super) fn is_private(address: IpAddr) -> bool {
-    match address {
-        // 100.64.0.0/10 is the shared address space for carrier-grade NAT.
-        IpAddr::V4(address) => address.is_private() || address.octets()[0] == 100 && address.octets()[1] & 0xC0 == 64,
-        IpAddr::V6(address) => address.is_unique_local(),
-    }
 }
 
 /// Returns the distinct private addresses of the interfaces that are up, in the address family of `bind`.

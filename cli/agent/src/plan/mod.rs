@@ -20,7 +20,9 @@ mod role;
 pub(crate) mod sources;
 mod templates;
 pub(crate) mod tls;
+mod trust;
 mod ui;
+mod upgrade;
 mod validate;
 pub(crate) mod wan;
 
@@ -37,6 +39,7 @@ use lictor_api::restrictions::Restrictions;
 use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
 use lictor_core::id::PeerId;
+use lictor_core::migration::survey::Survey;
 use lictor_core::raft::Configuration;
 use lictor_core::registrations::check_definitions;
 use lictor_http::listener::SocketPermissions;
@@ -58,6 +61,8 @@ pub(crate) struct Plan {
     /// Whether this server bootstraps a new single-server cluster if its log is empty.
     bootstraps: bool,
     pub(crate) data_dir: Option<PathBuf>,
+    /// The contents of the data directory when the plan was made.
+    pub(crate) directory: Survey,
     pub(crate) http: Vec<Address>,
     pub(crate) https: Vec<Address>,
     pub(crate) unix_sockets: SocketPermissions,
@@ -136,10 +141,9 @@ impl Plan {
         limits::quota(&self.given.0)
     }
 
-    /// Returns whether the agent-to-agent ports are reachable from the network and accept unauthenticated peers.
-    pub(crate) fn accepts_unauthenticated_peers(&self, has_keyring: bool) -> bool {
-        let verifies = self.tls.policy.verify_incoming || has_keyring && self.core.gossip.encryption.verify_incoming;
-        !verifies && !self.peer_addresses.gossip_bind.ip().is_loopback()
+    /// Returns whether the agent has a gossip key.
+    pub(crate) const fn has_keyring(&self) -> bool {
+        self.core.gossip.encryption.key.is_some() || self.directory.stored.has_lan_keyring
     }
 
     /// Returns the non-empty lists of agents to join at startup, as `(addresses, is_wan)` pairs.
@@ -150,14 +154,26 @@ impl Plan {
 
     /// Fills in defaults and validates the settings. The error is a message for the user. The checks are ordered so
     /// that Lictor reports the same first error as Consul.
-    pub(crate) fn of(mut config: PartialConfig) -> Result<Self, String> {
+    pub(crate) fn of(config: PartialConfig) -> Result<Self, String> {
+        let path = config.data_dir.as_deref().filter(|path| !path.is_empty() && config.dev != Some(true));
+        let datacenter = config.datacenter().unwrap_or_default().to_lowercase();
+        let survey = path.map(|path| lictor_runtime::survey(path.as_ref(), &datacenter)).transpose();
+        // The start fails by itself with such a directory, but `validate` often runs as another user.
+        let warning = survey.as_ref().err().map(|why| format!("checking the settings as for a new agent: {why}"));
+        let mut plan = Self::for_directory(config, survey.ok().flatten().unwrap_or_default())?;
+        plan.warnings.extend(warning);
+        Ok(plan)
+    }
+
+    /// Builds a plan like [`of`](Self::of), for a data directory with the given contents.
+    pub(crate) fn for_directory(mut config: PartialConfig, directory: Survey) -> Result<Self, String> {
         let given = Given(config.clone());
         let mut warnings = mistyped_joins::redact(&mut config);
         let mut config = templates::filled(config)?;
         normalize::apply(&mut config, &mut warnings);
         warnings.extend(auto_join::warnings(&config));
         let node = Node::of(&config, &mut warnings)?;
-        let endpoints = Endpoints::of(&config, &node, &mut warnings)?;
+        let endpoints = Endpoints::of(&config, &node, &directory, &mut warnings)?;
         let leaving = Leaving::of(&config, node.role.server)?;
         let data_dir = data_dir(&config, &mut warnings);
         let acl = acl::plan(&config, &node.datacenter, node.role.server, &mut warnings)?;
@@ -170,11 +186,13 @@ impl Plan {
         let definition_error = check_definitions(&core.local.definitions, &core.local).err();
         let audit = audit::Settings::of(&config, data_dir.as_deref(), &mut warnings)?;
         core.networks = gossip::allowed_networks(&config, &endpoints, &mut warnings)?;
+        core.is_loopback = endpoints.is_loopback(node.role.server);
         let own_names = [node.name, host_name()];
-        Ok(Self {
+        let mut plan = Self {
             server_port: node.role.server.then_some(config.server_port()? as u16),
             bootstraps: node.role.bootstraps,
             data_dir,
+            directory,
             http: endpoints.http,
             https: endpoints.https,
             unix_sockets: socket_permissions(&config)?,
@@ -205,7 +223,27 @@ impl Plan {
             sources: Sources::default(),
             reloads_automatically: config.auto_reload_config()?,
             warnings,
-        })
+        };
+
+        plan.core.peer_tls = plan.tls_enforcement();
+        let mut warnings = Vec::new();
+        let refusal = upgrade::check(&plan).and(plan.check_peers()).and(plan.check_advertised(&mut warnings));
+        plan.start_error = plan.start_error.or(refusal.err());
+        plan.warnings.extend(warnings);
+        Ok(plan)
+    }
+
+    /// Builds the engine's configuration with the configured ports, and without a node ID.
+    pub(crate) fn planned_config(&self) -> Config {
+        let ports = Ports {
+            server: self.server_port,
+            gossip: self.peer_addresses.gossip_bind.port(),
+            wan: self.wan.as_ref().map(|wan| wan.bind.port()),
+            dns: None,
+            http: None,
+            https: None,
+        };
+        self.config(self.core.id, ports)
     }
 
     /// Builds the engine's configuration once the node ID and the bound ports are known.

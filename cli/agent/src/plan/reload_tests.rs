@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use lictor_core::config::ApiScripts;
+use lictor_core::config::ScriptChecks;
 use lictor_runtime::tls::MinVersion;
 use lictor_test_require::sweep;
 use serde_json::json;
@@ -36,12 +36,13 @@ fn access(config: &PartialConfig) -> Option<Access> {
     let switches = [
         ("run shell commands", exec.enabled && !exec.commands.only_named),
         ("run named commands", exec.enabled && !exec.commands.defined.is_empty()),
-        ("run scripts from files", local.script_checks),
-        ("run scripts of operators", local.script_checks && local.api_scripts != ApiScripts::Refused),
-        ("run scripts of services", local.script_checks && local.api_scripts == ApiScripts::Allowed),
+        ("run scripts from files", local.script_checks >= ScriptChecks::Files),
+        ("run stored scripts", local.script_checks >= ScriptChecks::FilesAndStored),
+        ("run new scripts from the API", local.script_checks == ScriptChecks::All),
         ("use HTTPS without a certificate", !plan.tls.verify_clients),
         ("use RPC without a certificate", !plan.tls.policy.verify_incoming),
-        ("pose as a server", !plan.tls.policy.verify_server_hostname),
+        ("pose as a server", plan.tls.policy.verify_server_hostname != Some(true)),
+        ("always pose as a server", plan.tls.policy.verify_server_hostname == Some(false)),
         ("use TLS 1.2", plan.tls.https_files.min_version == MinVersion::Tls12),
         ("resolve any name", !plan.dns.options.recursors.is_empty()),
         ("write at any rate", limits.rates.writes.is_none()),

@@ -43,8 +43,8 @@ impl Sources {
 
     /// Adds the certificate and key files that the TLS settings refer to.
     pub(crate) fn with_certificates(mut self, tls: &Tls) -> Self {
-        let named =
-            [&tls.files, &tls.https_files].map(|set| [&set.ca_file, &set.ca_path, &set.cert_file, &set.key_file]);
+        let named = [&tls.files, &tls.https_files]
+            .map(|set| [set.ca_file.as_ref().or(set.ca_path.as_ref()), set.cert_file.as_ref(), set.key_file.as_ref()]);
         self.certificates = named.into_iter().flatten().flatten().cloned().collect();
         let without_ca_file = [&tls.files, &tls.https_files].into_iter().filter(|set| set.ca_file.is_none());
         self.ca_trees = without_ca_file.filter_map(|set| set.ca_path.clone()).collect();

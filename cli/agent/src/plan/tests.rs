@@ -130,8 +130,8 @@ fn remote_exec_is_off_by_default() {
         let plan = Plan::of(PartialConfig { disable_remote_exec, ..config }).unwrap();
         plan.config(PeerId::numbered(1), PORTS).exec.enabled
     };
-    assert_eq!((enabled(server(), None), enabled(dev(), None)), (false, true));
-    assert_eq!((enabled(server(), Some(false)), enabled(dev(), Some(true))), (true, false));
+    assert_eq!((enabled(server(), None), enabled(dev(), None)), (false, false));
+    assert_eq!((enabled(server(), Some(false)), enabled(dev(), Some(false))), (true, true));
 }
 
 #[test]
@@ -209,10 +209,16 @@ fn http_can_bind_a_separate_address() {
 
 #[test]
 fn https_needs_a_port_and_a_certificate() {
-    let https = |port, certificate: Option<&str>| {
+    let https = |port: Option<i32>, certificate: Option<&str>| {
         let file = certificate.map(str::to_owned);
         let (cert_file, https_addr) = (file.clone(), Some("127.0.0.2".into()));
-        let config = PartialConfig { https_port: port, https_addr, cert_file, key_file: file, ..dev() };
+        let config = PartialConfig {
+            https_port: port.map(crate::settings::Port::Number),
+            https_addr,
+            cert_file,
+            key_file: file,
+            ..dev()
+        };
         let plan = Plan::of(config).unwrap();
         (plan.https, plan.warnings.concat())
     };

@@ -2,12 +2,13 @@
 //! releases.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lictor_api::TlsSettings;
 use lictor_core::auto_encrypt::Names;
-use lictor_runtime::tls::{CipherSuites, Files, MinVersion, Policy};
+use lictor_core::trust::Enforcement;
+use lictor_runtime::tls::{CipherSuites, Files, MinVersion, Policy, adds_to_ca_file};
 
 use crate::settings::PartialConfig;
 
@@ -59,10 +60,10 @@ pub(crate) fn plan(
     let verify_all = config.verify_incoming()?;
     let verify_rpc = verify_all || config.verify_incoming_rpc()?;
     let verify_https = verify_all || config.verify_incoming_https()?;
-    let verify_server_hostname = config.verify_server_hostname()? || requested_names.is_some();
+    let verify_server_hostname = if requested_names.is_some() { Some(true) } else { config.verify_server_hostname };
     let policy = Policy {
         verify_incoming: config.rpc_verify_incoming.unwrap_or(verify_rpc),
-        verify_outgoing: config.verify_outgoing()? || verify_server_hostname,
+        verify_outgoing: config.verify_outgoing()? || verify_server_hostname == Some(true),
         verify_server_hostname,
         server_name: format!("server.{datacenter}.{}", domain.trim_end_matches('.')),
     };
@@ -137,11 +138,11 @@ fn issued_lifetime(
             "auto_encrypt.allow_tls is only for servers: on a client agent, set auto_encrypt.tls instead".to_owned()
         );
     }
-    if !policy.verify_server_hostname {
+    if policy.verify_server_hostname == Some(false) {
         // The issuer checks the current policy for each request, so a reload can enable it.
         warnings.push(
-            "auto_encrypt.allow_tls is enabled, but this server issues no certificates until verify_server_hostname is \
-             set: otherwise any client agent with an issued certificate could act as a server"
+            "auto_encrypt.allow_tls is enabled, but this server issues no certificates while verify_server_hostname is \
+             false: otherwise any client agent with an issued certificate could act as a server"
                 .to_owned(),
         );
     }
@@ -168,6 +169,22 @@ fn path(own: &Option<String>, of_all: &Option<String>) -> Option<PathBuf> {
 }
 
 impl Tls {
+    /// Returns whether the agent has a certificate for its peers, and requires one of them.
+    pub(crate) const fn enforcement(&self) -> Enforcement {
+        let has_ca = self.files.ca_file.is_some() || self.files.ca_path.is_some();
+        let has_certificate = self.files.cert_file.is_some() || self.requested_names.is_some();
+        Enforcement::new(has_ca && has_certificate, self.policy.verify_incoming)
+    }
+
+    /// Returns a `ca_path` that is ignored beside `ca_file`, although it holds a CA that `ca_file` lacks. Releases up to
+    /// 0.7.0 trusted that CA. Reads the files.
+    pub(crate) fn ignored_ca_path(&self) -> Option<&Path> {
+        [&self.files, &self.https_files].into_iter().find_map(|files| {
+            let (ca_file, ca_path) = files.ca_file.as_deref().zip(files.ca_path.as_deref())?;
+            adds_to_ca_file(ca_path, ca_file).then_some(ca_path)
+        })
+    }
+
     /// Returns the settings that `/v1/agent/self` shows.
     pub(crate) fn shown(&self) -> TlsSettings {
         let text = |path: &Option<PathBuf>| path.as_ref().map_or_else(String::new, |path| path.display().to_string());
@@ -225,7 +242,7 @@ mod tests {
     #[test]
     fn auto_encrypt_verifies_servers_and_is_overridden_by_cert_file() {
         let automatic = plan(&json!({ "auto_encrypt": { "tls": true }, "ca_file": "ca" })).unwrap();
-        assert!(automatic.requested_names.is_some() && automatic.policy.verify_server_hostname);
+        assert!(automatic.requested_names.is_some() && automatic.policy.verify_server_hostname == Some(true));
         let with_own = json!({ "auto_encrypt": { "tls": true }, "cert_file": "c", "key_file": "k" });
         assert_eq!(plan(&with_own).unwrap().requested_names, None);
     }
@@ -250,6 +267,11 @@ mod tests {
         let policy = plan(&json!({ "verify_server_hostname": true })).unwrap().policy;
         assert!(policy.verify_outgoing && !policy.verify_incoming);
         assert_eq!(policy.server_name, "server.dc1.consul");
+
+        for (settings, expected) in [(json!({}), None), (json!({ "verify_server_hostname": false }), Some(false))] {
+            let policy = plan(&settings).unwrap().policy;
+            assert_eq!((policy.verify_server_hostname, policy.requires_tls()), (expected, false));
+        }
     }
 
     #[test]

@@ -26,9 +26,9 @@ pub(crate) struct Plan {
 pub(crate) fn plan(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Option<Plan>, String> {
     let (start_join, join) = (joinable(&config.start_join_wan)?, retry_joinable(&config.retry_join_wan)?);
     let has_others = !start_join.is_empty() || !join.is_empty();
-    let Ok(port) = u16::try_from(config.serf_wan_port()?) else {
+    let Ok(port) = u16::try_from(config.serf_wan_port()?.number()) else {
         return match has_others {
-            true => Err("cannot join remote datacenters, because 'ports.serf_wan' is disabled (-1): set it to a \
+            true => Err("cannot join remote datacenters, because 'ports.serf_wan' is disabled: set it to a \
                          port, or remove start_join_wan and retry_join_wan"
                 .to_owned()),
             false => Ok(None),
@@ -55,6 +55,7 @@ pub(crate) fn plan(config: &PartialConfig, addresses: &PeerAddresses) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Port;
 
     #[test]
     fn wan_pool_can_bind_and_advertise_separate_addresses() {
@@ -62,21 +63,24 @@ mod tests {
         let plan = |config: &PartialConfig, advertise_addr_wan| {
             let advertise_addr = text("10.0.0.1");
             let config = PartialConfig { advertise_addr, advertise_addr_wan, ..config.clone() };
-            super::plan(&config, &PeerAddresses::of(&config, &mut Vec::new()).unwrap())
+            super::plan(&config, &PeerAddresses::of(&config, &Default::default()).unwrap())
         };
         let default = plan(&PartialConfig::default(), None).unwrap().unwrap();
         assert_eq!((default.bind, default.is_required), ("0.0.0.0:8302".parse().unwrap(), false));
         assert_eq!(default.pool.address, "10.0.0.1:8302".parse().unwrap());
-        let config =
-            PartialConfig { serf_wan_bind: text("10.0.0.2"), serf_wan_port: Some(9), ..PartialConfig::default() };
+        let config = PartialConfig {
+            serf_wan_bind: text("10.0.0.2"),
+            serf_wan_port: Some(Port::Number(9)),
+            ..PartialConfig::default()
+        };
         let plan_there = plan(&config, text("192.0.2.1")).unwrap().unwrap();
         assert_eq!((plan_there.bind, plan_there.is_required), ("10.0.0.2:9".parse().unwrap(), true));
         assert_eq!(plan_there.pool.address, "192.0.2.1:9".parse().unwrap());
-        let off = PartialConfig { serf_wan_port: Some(-1), ..PartialConfig::default() };
+        let off = PartialConfig { serf_wan_port: Some(Port::Number(-1)), ..PartialConfig::default() };
         assert_eq!(plan(&off, None), Ok(None));
         for wrong in [
             PartialConfig { start_join_wan: Some(vec!["a".into()]), ..off },
-            PartialConfig { serf_wan_port: Some(70_000), ..PartialConfig::default() },
+            PartialConfig { serf_wan_port: Some(Port::Number(70_000)), ..PartialConfig::default() },
             PartialConfig { serf_wan_bind: text("here"), ..PartialConfig::default() },
         ] {
             assert!(plan(&wrong, None).is_err(), "{wrong:?}");

@@ -7,9 +7,7 @@ use std::time::UNIX_EPOCH;
 use lictor_core::status::Inspection;
 use lictor_http::listener::Handshake;
 use lictor_runtime::CheckTls;
-use lictor_runtime::tls::{
-    Acceptor, Authority, CaPathWarning, Files, Issued, Material, PeerTls, Policy, nested_ca_files,
-};
+use lictor_runtime::tls::{Acceptor, Authority, Files, Issued, Material, PeerTls, nested_ca_files};
 use tracing::warn;
 
 use crate::plan::Plan;
@@ -29,8 +27,6 @@ pub(crate) struct Certificates {
     pub(crate) checks: CheckTls,
     /// The validity periods of the loaded files.
     periods: Arc<Mutex<Inspection>>,
-    /// The warnings about `ca_path` of the loaded files.
-    ca_path_warnings: Arc<Mutex<Vec<CaPathWarning>>>,
     /// The `ca_path` settings whose subdirectories the loaded files exclude.
     flat_ca_paths: Arc<Mutex<Vec<PathBuf>>>,
 }
@@ -38,18 +34,16 @@ pub(crate) struct Certificates {
 impl Certificates {
     /// Loads the certificates that the plan names, and checks that they satisfy the plan's settings.
     pub(crate) fn load(plan: &Plan) -> Result<Self, String> {
-        let certificates = Self::load_reporting(plan, &mut log_warning)?;
-        certificates.notes().iter().for_each(log_warning);
-        Ok(certificates)
+        Self::load_reporting(plan, &mut log_warning)
     }
 
-    /// Loads and checks the certificates like [`load`](Self::load), but logs nothing. Passes the warnings that predict
-    /// wrongly refused or admitted peers to `report`. [`notes`](Self::notes) returns the other warnings.
+    /// Loads and checks the certificates like [`load`](Self::load), but passes the warnings to `report`. They
+    /// predict wrongly refused peers.
     pub(crate) fn load_reporting(plan: &Plan, report: &mut dyn FnMut(String)) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let issued = plan.tls.requested_names.clone().map(Issued::new);
         let (material, https_material) = load(&plan.tls, !plan.https.is_empty(), issued.as_ref(), report)?;
-        let needs_server_name = plan.core.server && policy.verify_server_hostname;
+        let needs_server_name = plan.core.server && policy.verify_server_hostname == Some(true);
         if needs_server_name && let Some(why) = material.name_warning(&policy.server_name) {
             report(why);
         }
@@ -64,28 +58,12 @@ impl Certificates {
             https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
             issued,
             periods: Arc::new(Mutex::new(periods(&material, &https_material))),
-            ca_path_warnings: Arc::new(Mutex::new(ca_path_warnings(&material, &https_material))),
             flat_ca_paths: Arc::new(Mutex::new(flat_ca_paths(&plan.tls))),
         })
     }
 
-    /// Returns the warnings about a `ca_path` that is ignored, as it is by Consul.
     pub(crate) fn notes(&self) -> Vec<String> {
-        let warnings = self.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        warnings.iter().filter(|warning| !warning.differs_from_consul()).map(ToString::to_string).collect()
-    }
-
-    /// Fails if damage to `ca_path` would remove CAs that the agent trusts now. Deleting a CA's file is not damage.
-    fn check_ca_path(&self, new: &[CaPathWarning]) -> Result<(), String> {
-        let old = self.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        for warning in new {
-            if let CaPathWarning::Damaged { ca_path: damaged, cause } = warning
-                && old.iter().any(|old| matches!(old, CaPathWarning::Widens { ca_path, .. } if ca_path == damaged))
-            {
-                return Err(cause.to_string());
-            }
-        }
-        Ok(())
+        Vec::new()
     }
 
     /// Fails if a `ca_path` has lost the certificates at its top level, so that skipped subdirectories would become
@@ -98,6 +76,16 @@ impl Certificates {
                  the subdirectories",
                 ca_path.display()
             )),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if a server would lose the name that its datacenter verifies although no setting asks for that.
+    fn check_server_name(&self, tls: &Tls, material: &Material) -> Result<(), String> {
+        let is_automatic = tls.policy.verify_server_hostname.is_none() && tls.policy.requires_tls();
+        let relies_on_name = is_automatic && self.peers.as_ref().is_some_and(PeerTls::relies_on_server_name);
+        match material.name_warning(&tls.policy.server_name).filter(|_| relies_on_name) {
+            Some(why) => Err(format!("{why}, or set verify_server_hostname to false on all agents first")),
             None => Ok(()),
         }
     }
@@ -142,8 +130,9 @@ impl Certificates {
         let (material, https_material) = load(&plan.tls, self.https.is_some(), self.issued.as_ref(), &mut log_warning)?;
         self.check_ca_depth(&plan.tls)?;
         let flat = flat_ca_paths(&plan.tls);
-        let warnings = ca_path_warnings(&material, &https_material);
-        self.check_ca_path(&warnings)?;
+        if plan.core.server {
+            self.check_server_name(&plan.tls, &material)?;
+        }
         let https = self.https.clone().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
         let peers = self.peers.as_ref().map(|peers| peers.prepare(&plan.tls.policy, &material));
@@ -153,9 +142,7 @@ impl Certificates {
         Ok(move || {
             current.checks.replace(checks_use_agent_tls.then_some(&material));
             *current.periods.lock().unwrap_or_else(PoisonError::into_inner) = periods(&material, &https_material);
-            *current.ca_path_warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
             *current.flat_ca_paths.lock().unwrap_or_else(PoisonError::into_inner) = flat;
-            current.notes().iter().for_each(log_warning);
             if let Some(replace) = replace_peers {
                 replace();
             }
@@ -185,14 +172,6 @@ fn periods(material: &Material, https_material: &Material) -> Inspection {
     inspection
 }
 
-/// Returns the distinct warnings about `ca_path`.
-fn ca_path_warnings(material: &Material, https_material: &Material) -> Vec<CaPathWarning> {
-    let mut warnings: Vec<_> =
-        [material, https_material].into_iter().filter_map(Material::ca_path_warning).cloned().collect();
-    warnings.dedup_by_key(|warning| warning.to_string());
-    warnings
-}
-
 /// Returns the `ca_path` settings that have no `ca_file` beside them.
 fn lone_ca_paths(tls: &Tls) -> impl Iterator<Item = &PathBuf> {
     [&tls.files, &tls.https_files].into_iter().filter(|files| files.ca_file.is_none()).flat_map(|files| &files.ca_path)
@@ -208,7 +187,7 @@ fn log_warning(warning: impl std::fmt::Display) {
 
 /// Returns whether any setting configures TLS between agents.
 fn uses_tls(Tls { files, policy, .. }: &Tls) -> bool {
-    *files != Files::default() || *policy != Policy { server_name: policy.server_name.clone(), ..Policy::default() }
+    *files != Files::default() || policy.requires_tls()
 }
 
 /// Loads and returns two sets of certificates: one for connections between agents, and one for HTTPS.
@@ -225,11 +204,13 @@ fn load(
     let complete = |material: Material, suites| material.with_cipher_suites(suites).with_issued(issued.cloned());
     let (material, https_material) =
         (complete(material, suites.clone()), complete(https_material, https_suites.clone()));
-    for warning in ca_path_warnings(&material, &https_material) {
-        if warning.differs_from_consul() {
-            report(warning.to_string());
-        }
-    }
+    let mut skipped: Vec<_> = [&material, &https_material]
+        .into_iter()
+        .filter_map(Material::ca_path_warning)
+        .map(ToString::to_string)
+        .collect();
+    skipped.dedup();
+    skipped.into_iter().for_each(&mut *report);
     if let Some(why) = material.cipher_suite_warning() {
         report(format!("TLS between agents: {why}"));
     }

@@ -1,7 +1,6 @@
 //! Starts and stops an agent together with its HTTP and DNS servers.
 
 mod certificates;
-mod commands;
 mod debug_config;
 mod https;
 mod listeners;
@@ -18,7 +17,6 @@ use lictor_client::{Client, HttpTransport};
 use lictor_core::api::Submission;
 use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::id::{Index, PeerId};
-use lictor_core::migration::keyring_file;
 use lictor_http::{Connector, Hooks, Listener};
 use lictor_runtime::descriptors::http_connections;
 use lictor_runtime::dns;
@@ -28,7 +26,6 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 pub(crate) use self::certificates::Certificates;
-use self::commands::Commands;
 use self::debug_config::DebugConfig;
 pub(crate) use self::listeners::Addresses;
 use self::listeners::Listeners;
@@ -80,11 +77,8 @@ pub(crate) struct Running {
     pub(crate) addresses: Addresses,
     pub(crate) dns_addresses: Vec<SocketAddr>,
     pub(crate) ports: Ports,
-    /// Whether the agent has a gossip encryption key.
-    pub(crate) has_keyring: bool,
     pub(crate) certificates: Certificates,
     pub(crate) debug_config: DebugConfig,
-    pub(crate) commands: Commands,
     pub(crate) reloads: mpsc::Receiver<ReloadRequest>,
     /// Duplicates of the HTTP and DNS sockets, for the next run. Empty unless systemd supervises the agent.
     pub(crate) sockets: Vec<OwnedFd>,
@@ -131,13 +125,15 @@ impl Running {
         addresses.dns = ports.dns;
         let mut config = plan.config(id, ports);
         config.check().map_err(|error| error.to_string())?;
-        let stored = plan.data_dir.as_ref().map(|path| path.join(keyring_file(|name| path.join(name).exists())));
-        let has_keyring = config.gossip.encryption.key.is_some() || stored.is_some_and(|file| file.exists());
         let given = &plan.given.0;
         let dns_addresses: Vec<SocketAddr> = names.iter().filter_map(|sockets| sockets.address().ok()).collect();
         let debug_config = DebugConfig::new(given, &plan.tls, &dns_addresses)?;
         let http_options = http_options(plan, &config);
         plan.pid_file.as_deref().map(pid_file::write).transpose()?;
+        let advertised = plan.peer_addresses.advertise;
+        if let Some(path) = plan.data_dir.as_deref().filter(|_| plan.directory.address != Some(advertised)) {
+            lictor_runtime::record_start(path, advertised).map_err(|error| error.to_string())?;
+        }
 
         let (tls, seed) = (certificates.peers.clone(), random_seed());
         let connections_per_address = given.rpc_max_conns_per_client.and_then(Count::positive);
@@ -176,8 +172,7 @@ impl Running {
         let audit = plan.audit.clone().map(|settings| audit::Writer::start(settings, runtime.handle())).transpose()?;
         let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
         let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));
-        let commands = Commands::new(&runtime, plan);
-        let inspector = start_inspector(runtime.handle(), certificates.clone(), audit_log.clone(), commands.clone());
+        let inspector = start_inspector(runtime.handle(), certificates.clone(), audit_log.clone());
         let metrics = Metrics::start(
             plan.telemetry.clone(),
             plan.data_dir.clone(),
@@ -206,7 +201,10 @@ impl Running {
             let shown = Arc::clone(&log);
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
-        let hooks = commands.with_hooks(hooks).with_memory_limit(memory_limit).with_ui_path(plan.ui_path.clone());
+        // The engine's current setting decides, so that a reload changes both at once.
+        let agent = runtime.handle();
+        hooks = hooks.on_remote_exec(move || agent.view().config().exec.enabled);
+        let hooks = hooks.with_memory_limit(memory_limit).with_ui_path(plan.ui_path.clone());
         let http = lictor_http::Server::start(listeners, &http_options, hooks, call);
         http.connections().set_memory(&plan.quota());
         metrics.set_connections(http.connections());
@@ -219,10 +217,8 @@ impl Running {
             addresses,
             dns_addresses,
             ports,
-            has_keyring,
             certificates,
             debug_config,
-            commands,
             reloads,
             sockets,
             audit,
@@ -264,15 +260,9 @@ impl Running {
     }
 }
 
-fn start_inspector(
-    agent: Handle,
-    certificates: Certificates,
-    audit: Option<Arc<audit::AuditLog>>,
-    commands: Commands,
-) -> Inspector {
+fn start_inspector(agent: Handle, certificates: Certificates, audit: Option<Arc<audit::AuditLog>>) -> Inspector {
     Inspector::start(agent, move || {
         let mut inspection = certificates.inspect();
-        inspection.has_open_scripts = commands.policy().is_unguarded();
         if let Some(health) = audit.as_ref().map(|log| log.health()) {
             inspection.is_audit_failing = health.failure.is_some();
             inspection.is_audit_rotation_failing = health.rotation_failure.is_some();

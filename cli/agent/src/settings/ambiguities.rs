@@ -1,20 +1,18 @@
 //! Finds the places where Consul and Lictor read the same configuration files differently, for `lictor migrate check`.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
 use super::files::{self, Format};
-use super::table::Setting;
-use super::{PartialConfig, SETTINGS, hcl};
+use super::{PartialConfig, hcl};
 
 /// A part of the configuration that Consul reads differently.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Ambiguity {
-    /// The key or the file.
+    /// The file.
     pub name: String,
     /// The difference and its remedy. The text quotes no value.
     pub detail: &'static str,
@@ -32,17 +30,13 @@ const REPEATED_KEY: &str =
 
 const OCTAL: &str = "a number has a leading zero, so Consul reads it as octal and Lictor as decimal: remove the zero";
 
-const TWO_SPELLINGS: &str = "another key for the same setting has a different value. Lictor uses the other key, but \
-                             Consul prefers this one: remove one of the keys";
-
-/// Examines the files from which `merged` was read. Fails if a file is unreadable.
+/// Examines valid configuration files. Fails if a file is unreadable.
 pub(crate) fn find(
     paths: &[PathBuf],
     format: Option<Format>,
-    merged: &PartialConfig,
+    _merged: &PartialConfig,
 ) -> Result<Vec<Ambiguity>, String> {
     let mut found = Vec::new();
-    let mut values = BTreeMap::new();
     for path in paths {
         let mut report = |file: &Path, detail| found.push(Ambiguity { name: file.display().to_string(), detail });
         let mut skipped = Vec::new();
@@ -64,15 +58,11 @@ pub(crate) fn find(
             } else if has_octal_number(&text) {
                 report(&file, OCTAL);
             }
-            collect_spellings(&content.value, &mut values);
         }
         for file in skipped.iter().filter(|file| has_consul_extension(&target(file))) {
             report(file, READ_ONLY_BY_CONSUL);
         }
     }
-
-    let overridden = SETTINGS.iter().filter_map(|setting| overridden_spelling(setting, &values, merged));
-    found.extend(overridden.map(|key| Ambiguity { name: key.to_owned(), detail: TWO_SPELLINGS }));
     Ok(found)
 }
 
@@ -100,30 +90,6 @@ fn has_octal_number(text: &str) -> bool {
     })
 }
 
-/// Records the values that one file gives to settings with several keys.
-fn collect_spellings(file: &Value, values: &mut BTreeMap<&'static str, Value>) {
-    for key in SETTINGS.iter().filter(|setting| setting.keys.len() > 1).flat_map(|setting| setting.keys) {
-        let value = key.split('.').fold(file, |section, name| &section[name]);
-        // Lists and maps are merged, so no spelling overrides another.
-        if value.is_string() || value.is_boolean() {
-            values.insert(*key, value.clone());
-        }
-    }
-}
-
-/// Returns the newest given key of a setting, if Lictor uses a different value from another key.
-fn overridden_spelling(
-    setting: &Setting,
-    values: &BTreeMap<&'static str, Value>,
-    merged: &PartialConfig,
-) -> Option<&'static str> {
-    // The newer keys are in sections, and the table lists them from old to new.
-    let newest = *setting.keys.iter().rfind(|key| key.contains('.') && values.contains_key(**key))?;
-    let mut preferred = PartialConfig::default();
-    (setting.read)(&mut preferred, newest, &values[newest], &mut Vec::new()).ok()?;
-    (!(setting.is_same)(&preferred, merged)).then_some(newest)
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
@@ -142,21 +108,6 @@ mod tests {
             fs::write(directory.path().join(name), text).unwrap();
         }
         found_in(directory.path(), None)
-    }
-
-    #[test]
-    fn newer_spelling_is_named_only_if_it_loses() {
-        let old = r#"acl_token = "old""#;
-        let new = r#"acl { tokens { default = "new" } }"#;
-        let loses = [("acl.tokens.default".to_owned(), TWO_SPELLINGS)];
-        assert_eq!(found(&[("a.hcl", &format!("{old}\n{new}"))]), loses);
-        assert_eq!(found(&[("a.hcl", new), ("b.hcl", old)]), loses);
-        assert_eq!(found(&[("a.hcl", old), ("b.hcl", new)]), []);
-        assert_eq!(found(&[("a.hcl", new), ("b.hcl", r#"acl_token = "new""#)]), []);
-        assert_eq!(found(&[("a.hcl", new), ("b.hcl", &new.replace("new", "newer"))]), []);
-
-        let ui = found(&[("a.hcl", "ui_config { enabled = false }"), ("b.json", r#"{"ui": true}"#)]);
-        assert_eq!(ui, [("ui_config.enabled".to_owned(), TWO_SPELLINGS)]);
     }
 
     #[test]

@@ -1,13 +1,11 @@
 //! Parses and validates the service and check definitions in configuration files.
 
-use std::time::Duration;
-
 use lictor_api::definition;
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::registrations::Origin;
 use serde_json::Value;
 
-use crate::settings::{Kind, wrong};
+use crate::settings::{Kind, shapes, wrong};
 
 impl Kind for Vec<ServiceDefinition> {
     const NAME: &'static str = "list of objects";
@@ -25,6 +23,7 @@ impl Kind for Vec<ServiceDefinition> {
                 check_units(check, &service.name, remarks)?;
             }
             remarks.extend(definition::judge_service(value, &service, Origin::File)?);
+            shapes::SERVICE.check("service", value).map_err(|why| format!("'{}': {why}", service.name))?;
             Ok(service)
         };
         objects(key, value)?.iter().map(read).collect()
@@ -41,8 +40,10 @@ impl Kind for Vec<CheckDefinition> {
     fn read(key: &str, value: &Value, remarks: &mut Vec<String>) -> Result<Self, String> {
         let read = |value| {
             let check = definition::check_in_file(value, key.ends_with('s'))?;
-            check_units(value, if check.name.is_empty() { &check.id } else { &check.name }, remarks)?;
+            let name = if check.name.is_empty() { &check.id } else { &check.name };
+            check_units(value, name, remarks)?;
             remarks.extend(definition::judge_check(value, &check, Origin::File)?);
+            shapes::CHECK.check("check", value).map_err(|why| format!("'{name}': {why}"))?;
             Ok(check)
         };
         objects(key, value)?.iter().map(read).collect()
@@ -94,17 +95,8 @@ fn objects<'v>(key: &str, value: &'v Value) -> Result<&'v [Value], String> {
 /// they are all check fields, and otherwise `None`.
 pub(crate) fn definition_kind(keys: &[&str]) -> Option<&'static str> {
     let definition = Value::from_iter(keys.iter().map(|key| ((*key).to_owned(), Value::Null)));
-    let name = "any".to_owned();
-    let service = ServiceDefinition { name: name.clone(), ..ServiceDefinition::default() };
-    let check = CheckDefinition { name, ttl: Duration::from_secs(1), ..CheckDefinition::default() };
-    // Validation warns about each unknown key. If there are no warnings, all keys are known.
-    if definition::judge_service(&definition, &service, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {
-        Some("service")
-    } else if definition::judge_check(&definition, &check, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {
-        Some("check")
-    } else {
-        None
-    }
+    let kinds = [("service", &shapes::SERVICE), ("check", &shapes::CHECK)];
+    kinds.into_iter().find(|(kind, shape)| shape.check(kind, &definition).is_ok()).map(|(kind, _)| kind)
 }
 
 #[cfg(test)]
@@ -158,11 +150,16 @@ mod tests {
     }
 
     #[test]
-    fn unknown_and_ignored_keys_cause_warnings() {
-        let service =
-            json!({ "name": "a", "kind": "x", "weights": { "passing": 3 }, "colour": "red", "check": { "ttl": "1s" } });
-        let told =
-            ["'a': unknown key colour of the service", "'a': the service's field `kind` has no effect in this release"];
-        assert_eq!(remarks("service", &service), Ok(told.map(str::to_owned).to_vec()));
+    fn ignored_keys_cause_warnings_and_unknown_keys_are_refused() {
+        let mut service = json!({ "name": "a", "kind": "x", "weights": { "passing": 3 }, "check": { "ttl": "1s" } });
+        assert_eq!(
+            remarks("service", &service).unwrap(),
+            ["'a': the service's field `kind` has no effect in this release"]
+        );
+        service["colour"] = json!("red");
+        assert_eq!(
+            remarks("service", &service).unwrap_err(),
+            "'a': unknown key colour in service: remove the key, or check the braces around it"
+        );
     }
 }

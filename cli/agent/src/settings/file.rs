@@ -1,9 +1,12 @@
 //! Classifies the keys of a configuration file as settings, ignored keys or unknown keys.
 
+use std::collections::BTreeMap;
+
 use lictor_core::spelling::nearest;
 use serde_json::{Map, Value};
 
 use super::kinds::wrong;
+use super::shapes::{self, Shape};
 use super::{PartialConfig, SETTINGS, audit, without_effect};
 
 /// The maximum number of keys to list in the errors or warnings for one configuration file.
@@ -12,14 +15,11 @@ pub(crate) const MAX_LISTED_KEYS: usize = 20;
 /// The keys that hold service and check definitions.
 const DEFINITIONS: [&str; 4] = ["check", "checks", "service", "services"];
 
-/// The keys that an earlier release ignored, and that guard nothing. A file that started that release must still
-/// start the agent, so a mistake in them is only a warning.
-const ONCE_IGNORED: [&str; 7] = [
+/// The prefixes of the keys that guard nothing, and whose invalid values cause only a warning.
+const TOLERATED: [&str; 5] = [
     "dns_config.soa",
     "advertise_reconnect_timeout",
     "check_output_max_size",
-    "discard_check_output",
-    "enable_agent_tls_for_checks",
     "ui_config.content_path",
     "ui_content_path",
 ];
@@ -28,6 +28,8 @@ const ONCE_IGNORED: [&str; 7] = [
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ParsedFile {
     pub(crate) config: PartialConfig,
+    /// The values of the settings except services and checks, by the keys that the file uses.
+    pub(super) values: BTreeMap<String, Value>,
     /// Keys that Consul has and Lictor ignores.
     pub(crate) without_effect: Vec<String>,
     /// Other warnings for the user.
@@ -40,6 +42,15 @@ pub(crate) struct ParsedFile {
 /// Returns all known keys, including ignored ones.
 fn known_keys() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().flat_map(|setting| setting.keys).copied().chain(without_effect::keys())
+}
+
+/// Builds the error for a key to which one file gives two values.
+pub(super) fn set_twice(key: &str) -> String {
+    format!("'{key}' is set twice with different values: remove one of them")
+}
+
+fn is_tolerated(key: &str) -> bool {
+    TOLERATED.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Returns whether `key` is a section whose fields are separate settings.
@@ -61,24 +72,28 @@ impl ParsedFile {
         if parsed.unknown.is_empty() {
             definitions.into_iter().try_for_each(|(key, value)| parsed.take_all(&key, value))?;
         }
-        // As in Consul 0.7, port 0 in a file means the default.
-        parsed.config.http_port.take_if(|port| *port == 0);
         Ok(parsed)
     }
 
     /// Reads one setting, or every setting in a section.
     fn take_all(&mut self, key: &str, value: &Value) -> Result<(), String> {
         if key == "audit" {
-            audit::read_block(&mut self.config, value, &mut self.remarks);
+            let mut fields = audit::fields(key, "an object", value)?.into_iter();
+            return fields
+                .try_for_each(|(name, value)| self.take(&format!("audit.{}", name.to_ascii_lowercase()), value));
+        }
+        let is_section = is_object(key);
+        // The settings of a section are tolerated one by one.
+        if is_tolerated(key) && !(is_section && value.is_object()) {
+            Shape::Plain.check(key, value)?;
+            let taken = if is_section { self.take_section(key, value) } else { self.take(key, value) };
+            self.remarks.extend(taken.err().map(|why| format!("{why}; it is ignored")));
             return Ok(());
         }
-        if ONCE_IGNORED.contains(&key) {
-            self.take_leniently(key, value);
-            return Ok(());
-        }
-        if !is_object(key) {
-            return self.take(key, value);
-        }
+        if is_section { self.take_section(key, value) } else { self.take(key, value) }
+    }
+
+    fn take_section(&mut self, key: &str, value: &Value) -> Result<(), String> {
         // Some languages write an empty object as an empty list.
         if value.is_null() || value.as_array().is_some_and(Vec::is_empty) {
             return Ok(());
@@ -89,32 +104,20 @@ impl ParsedFile {
         })
     }
 
-    /// Reads a valid setting or the valid settings of a section, and warns about the rest.
-    fn take_leniently(&mut self, section: &str, value: &Value) {
-        if !is_object(section) {
-            let problem = self.take(section, value).err();
-            return self.remarks.extend(problem.map(|why| format!("{why}; it is ignored")));
-        }
-        let Some(settings) = value.as_object() else {
-            let is_empty = value.is_null() || value.as_array().is_some_and(Vec::is_empty);
-            self.remarks.extend((!is_empty).then(|| format!("{}; it is ignored", wrong(section, "an object", value))));
-            return;
-        };
-        let mut problems = Vec::new();
-        for (name, value) in settings {
-            let key = format!("{section}.{}", name.to_ascii_lowercase());
-            let is_known = known_keys().any(|known| known == key);
-            let taken = if is_known { self.take(&key, value) } else { Err(format!("{key:?} is unknown")) };
-            problems.extend(taken.err().map(|why| format!("{why}; it is ignored")));
-        }
-        self.remarks.extend(problems.into_iter().take(MAX_LISTED_KEYS));
-    }
-
     fn take(&mut self, key: &str, value: &Value) -> Result<(), String> {
         if let Some(setting) = SETTINGS.iter().find(|setting| setting.keys.contains(&key)) {
-            return (setting.read)(&mut self.config, key, value, &mut self.remarks);
+            (setting.read)(&mut self.config, key, value, &mut self.remarks)?;
+            if value.is_null() || DEFINITIONS.contains(&key) {
+                return Ok(());
+            }
+            // A key can appear both nested and with dots. Lists and maps are merged.
+            let earlier = self.values.insert(key.to_owned(), value.clone());
+            let is_replaced =
+                earlier.is_some_and(|earlier| earlier != *value) && !value.is_array() && !value.is_object();
+            return if is_replaced { Err(set_twice(key)) } else { Ok(()) };
         }
         if without_effect::keys().any(|known| known == key) {
+            shapes::of_ignored(key).check(key, value)?;
             without_effect::reject_unsupported(key, value)?;
             if key == "auto_config" && value.pointer("/authorization/enabled") == Some(&Value::Bool(true)) {
                 self.remarks.push(
@@ -140,7 +143,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::settings::Count;
+    use crate::settings::{Count, Port};
 
     fn read(object: &Value) -> Result<ParsedFile, String> {
         ParsedFile::of(object.as_object().unwrap())
@@ -148,7 +151,7 @@ mod tests {
 
     #[test]
     fn invalid_advertised_reconnect_timeout_only_warns() {
-        for value in [json!("soon"), json!(5), json!(true), json!({ "a": 1 })] {
+        for value in [json!("soon"), json!(5), json!(true)] {
             let parsed = read(&json!({ "advertise_reconnect_timeout": value })).unwrap();
             assert_eq!((parsed.config.advertise_reconnect_timeout, parsed.remarks.len()), (None, 1), "{value}");
         }
@@ -170,14 +173,14 @@ mod tests {
             bootstrap: Some(true),
             server: Some(true),
             data_dir: Some("/d".into()),
-            dns_port: Some(1),
+            dns_port: Some(Port::Number(1)),
             log_level: Some("debug".into()),
             bind_addr: Some("127.0.0.1".into()),
-            http_port: Some(2),
-            https_port: Some(-1),
+            http_port: Some(Port::Number(2)),
+            https_port: Some(Port::Number(-1)),
             server_port: Some(6),
             serf_lan_port: Some(4),
-            serf_wan_port: Some(5),
+            serf_wan_port: Some(Port::Number(5)),
             ..PartialConfig::default()
         };
         assert_eq!(parsed.config, expected);
@@ -237,9 +240,8 @@ mod tests {
             "node_meta": { "Rack": "A" }
         }));
         let config = parsed.unwrap().config;
-        assert_eq!((config.datacenter.as_deref(), config.http_port), (Some("east"), Some(8500)));
+        assert_eq!((config.datacenter.as_deref(), config.http_port), (Some("east"), Some(Port::Number(8500))));
         assert_eq!((&*config.services.unwrap()[0].name, &*config.node_meta.unwrap()["Rack"]), ("shop", "A"));
-        assert_eq!(read(&json!({ "ports": { "http": 0 } })).unwrap().config.http_port, None);
     }
 
     #[test]
@@ -250,6 +252,9 @@ mod tests {
             "addresses": { "grpc_tls": "127.0.0.1" }, "segment_limit": 123, "ports": [],
             "limits": { "rpc_client_timeout": "60s", "request_limits": { "mode": "permissive", "read_rate": 9.5 } },
             "http_config": { "response_headers": { "A": "b" }, "use_cache": false, "max_header_bytes": 10, "block_endpoints": [] },
+            "http_config.read_timeout": "15m", "http_config.read_header_timeout": "10s", "http_config.write_timeout": "15m",
+            "http_config.idle_timeout": "2m", "federation_state_anti_entropy_sync_interval": "5s", "token_dirs": "/a",
+            "telemetry": { "certificate": { "cache_duration": "5m" } }, "limits.grpc_max_conns_per_client": 100,
             "auto_encrypt": { "allow_tls": true, "dns_san": ["a"], "ip_san": [], "tls": false },
             "tls": {
                 "defaults": { "verify_server_hostname": true, "tls_cipher_suites": "" }, "grpc": { "use_auto_cert": true },
@@ -284,13 +289,9 @@ mod tests {
 
     #[test]
     fn every_supported_key_checks_its_type() {
-        let only_warns = |key: &str| {
-            ["audit"]
-                .iter()
-                .chain(&ONCE_IGNORED)
-                .any(|section| key == *section || key.starts_with(&format!("{section}.")))
-        };
-        for key in SETTINGS.iter().flat_map(|setting| setting.keys).filter(|key| !only_warns(key)) {
+        for key in
+            SETTINGS.iter().flat_map(|setting| setting.keys).filter(|key| !is_tolerated(key) && **key != "audit.sink")
+        {
             let object = key.rsplit('.').fold(json!([7]), |value, word| json!({ word: value }));
             let error = read(&object).unwrap_err();
             // An error never contains a secret, and an error about a list of services refers to its first element.
@@ -307,11 +308,11 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_in_a_section_that_was_once_ignored_are_warnings() {
+    fn invalid_soa_values_are_warnings_but_unknown_keys_are_not() {
         let soa = json!({ "refresh": "1h", "min_ttl": -1, "Retry": 7, "serial": 1 });
         let parsed = read(&json!({ "dns_config": { "soa": soa } })).unwrap();
         assert_eq!(parsed.config, PartialConfig { dns_soa_retry: Some(7), ..PartialConfig::default() });
-        assert_eq!((parsed.remarks.len(), parsed.unknown.len()), (3, 0), "{:?}", parsed.remarks);
+        assert_eq!((parsed.remarks.len(), parsed.unknown.len()), (2, 1), "{:?}", parsed.remarks);
 
         let remarks = |soa: Value| read(&json!({ "dns_config": { "soa": soa } })).unwrap().remarks;
         assert_eq!(remarks(json!(true)), ["'dns_config.soa' must be an object, not a boolean; it is ignored"]);

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use lictor_core::text_file;
 
 use crate::settings::definitions;
+use crate::settings::file::set_twice;
 use crate::settings::hcl::{self, Content};
+use crate::settings::spellings::Spellings;
 use crate::settings::{MAX_LISTED_KEYS, ParsedFile, PartialConfig, reason_ignored};
 use crate::support::go::file_reason;
 
@@ -20,6 +22,7 @@ pub(crate) struct Files {
     pub(crate) config: PartialConfig,
     /// Warnings about ignored keys, skipped files and other problems that are not errors.
     pub(crate) warnings: Vec<String>,
+    spellings: Spellings,
 }
 
 /// The format of a file.
@@ -53,6 +56,7 @@ impl Format {
 impl Files {
     /// Merges the settings of a configuration file. They override the settings of earlier files.
     fn add(&mut self, name: &str, parsed: ParsedFile) {
+        self.spellings.add(name, &parsed.values);
         self.config = std::mem::take(&mut self.config).overlaid(parsed.config);
         // If several keys are ignored for the same reason, report them in a single warning.
         let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
@@ -71,7 +75,7 @@ impl Files {
 }
 
 /// Reads the given files, and the `.json` and `.hcl` files of the given directories. Later files take precedence. If
-/// `format` is set, it applies to all files regardless of their names.
+/// `format` is set, it applies to all files regardless of their names. Fails if two keys of one setting disagree.
 pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, String> {
     let mut files = Files::default();
     let mut skipped = Vec::new();
@@ -81,6 +85,7 @@ pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, S
             files.add(&file.display().to_string(), parsed);
         }
     }
+    files.spellings.check(&files.config)?;
 
     // Certificates often share the directory, and nobody expects them to be read as settings.
     let in_use = tls_files(&files.config);
@@ -111,6 +116,7 @@ pub(crate) fn read_hcl_fragments(pieces: &[String]) -> Result<Files, String> {
         let parsed = parse("-hcl", piece, Format::Hcl)?;
         files.add("-hcl", parsed);
     }
+    files.spellings.check(&files.config)?;
     Ok(files)
 }
 
@@ -173,7 +179,7 @@ pub(super) fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile
         return Ok(ParsedFile::default());
     }
     let failed = |why: String| format!("Error decoding '{name}': {why}");
-    let Content { value, remarks } = match format {
+    let Content { value, remarks, overwritten_guard } = match format {
         Format::Hcl => hcl::parse(text).map_err(failed)?,
         Format::Json => hcl::parse_json(text).map_err(|error| match error.is_eof() {
             true => failed("unexpected EOF".to_owned()),
@@ -183,6 +189,9 @@ pub(super) fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile
             false => failed(error.to_string()),
         })?,
     };
+    if let Some(key) = overwritten_guard {
+        return Err(failed(set_twice(&key)));
+    }
     let object = value.as_object().ok_or_else(|| failed("the file must contain a JSON object".to_owned()))?;
     let mut parsed = ParsedFile::of(object).map_err(failed)?;
     parsed.remarks.splice(0..0, remarks);

@@ -3,7 +3,7 @@
 use lictor_core::hcl::{Malformed, Tree};
 use serde_json::{Map, Value};
 
-use crate::settings::MAX_LISTED_KEYS;
+use crate::settings::{MAX_LISTED_KEYS, spellings};
 
 /// The keys whose value is a list. Each block with one of these names adds one element to the list. For any other key,
 /// a list that contains a single object is treated as that object.
@@ -31,6 +31,8 @@ pub(crate) struct Content {
     pub(crate) value: Value,
     /// Warnings about duplicate keys whose earlier values were overwritten.
     pub(crate) remarks: Vec<String>,
+    /// The first guard whose value was overwritten with a different one.
+    pub(crate) overwritten_guard: Option<String>,
 }
 
 /// Parses HCL. As in Consul, text that starts with a brace is parsed as JSON. An error gives the line and column.
@@ -66,7 +68,7 @@ pub(crate) fn parse_json(text: &str) -> serde_json::Result<Content> {
 
 impl Content {
     fn of(tree: Tree) -> Self {
-        let mut content = Self { value: Value::Null, remarks: Vec::new() };
+        let mut content = Self { value: Value::Null, remarks: Vec::new(), overwritten_guard: None };
         content.value = content.value_of(tree, "");
         content
     }
@@ -128,7 +130,11 @@ impl Content {
                 more.into_iter().for_each(|(name, value)| self.put(all, &path, name, value));
             }
             (there, value) => {
-                let remark = format!("{} is set more than once: using the last value", below(path, &name));
+                let path = below(path, &name);
+                let remark = format!("{path} is set more than once: using the last value");
+                if *there != value && !there.is_null() && spellings::is_guard(&path) {
+                    self.overwritten_guard.get_or_insert(path);
+                }
                 if self.remarks.len() < MAX_LISTED_KEYS && !self.remarks.contains(&remark) {
                     self.remarks.push(remark);
                 }

@@ -8,6 +8,7 @@ use clap::{Arg, ArgAction};
 use lictor_core::duration;
 use serde_json::Value;
 
+use super::shapes;
 use crate::support::{go, json_type};
 use crate::watch;
 
@@ -321,7 +322,12 @@ impl Kind for Vec<watch::Definition> {
     const NAME: &'static str = "list of objects";
 
     fn read(_: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
-        watch::definitions(value)
+        let definitions = watch::definitions(value)?;
+        for (index, watch) in value.as_array().into_iter().flatten().enumerate() {
+            let path = format!("watches[{index}].http_handler_config");
+            shapes::HTTP_HANDLER.check(&path, &watch["http_handler_config"])?;
+        }
+        Ok(definitions)
     }
 
     fn overlaid(self, over: Self) -> Self {
@@ -350,10 +356,6 @@ impl Argument for AddressTemplate {
 impl Scalar for AddressTemplate {
     fn written(&self) -> String {
         self.0.clone()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }
 

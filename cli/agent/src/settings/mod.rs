@@ -26,11 +26,14 @@ mod kinds;
 mod options;
 mod output_size;
 mod pipes;
+mod port;
 #[cfg(test)]
 mod reference;
 mod reload;
 mod secrets;
 pub mod service_files;
+mod shapes;
+mod spellings;
 mod table;
 mod without_effect;
 
@@ -50,6 +53,7 @@ use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::api::exec::NamedCommand;
 use lictor_core::protocol::Protocol;
 pub(crate) use output_size::OutputSize;
+pub(crate) use port::Port;
 #[cfg(test)]
 pub(crate) use reload::samples;
 pub(crate) use secrets::Secrets;
@@ -182,11 +186,12 @@ settings! {
         /// can reach them.
         bind_addr: AddressTemplate, default "0.0.0.0; `::` with an IPv6 `advertise_addr`; 127.0.0.1 with `-dev`", "-bind=<address>";
         /// IP address that other agents use to reach this agent. Set it if other agents cannot use `bind_addr`, for
-        /// example because of NAT.
-        advertise_addr: AddressTemplate, default "`bind_addr`, or, if that is 0.0.0.0, the address of the interface \
-            with the default route, or else the only private address", "-advertise=<address>";
+        /// example because of NAT. A new agent refuses a public address, unless it enforces a gossip key or TLS, or has
+        /// `serf_lan_allowed_cidrs`.
+        advertise_addr: AddressTemplate, default "`bind_addr`. If that is 0.0.0.0: the agent's previous address, or \
+            else a private address, preferably on the default route", "-advertise=<address>";
         /// Space-separated IP addresses on which the agent serves HTTP, HTTPS and DNS. Use `unix:///path` for a Unix
-        /// socket. `0.0.0.0` serves only IPv4, and `0.0.0.0 ::` also IPv6.
+        /// socket. `0.0.0.0` serves only IPv4, and `0.0.0.0 ::` also IPv6. An empty string opens nothing.
         client_addr: AddressTemplate = "127.0.0.1".into(), "-client=<address>";
         /// Addresses on which the agent serves HTTP. Overrides `client_addr`.
         http_addr as "addresses.http": AddressTemplate, default "`client_addr`";
@@ -204,19 +209,19 @@ settings! {
         advertise_serf_lan as "advertise_addrs.serf_lan": String, default "`advertise_addr` and `ports.serf_lan`";
     }
     "Ports" {
-        /// Port for the HTTP API. -1 disables it.
-        http_port as "ports.http": i32 = 8500, in ..=65535, "-http-port=<port>";
+        /// Port for the HTTP API. -1 disables it, as does [0 in a file](#port-numbers).
+        http_port as "ports.http": Port = Port::Number(8500), in ..=Port::MAX, "-http-port=<port>";
         /// Port for the HTTP API over TLS. -1 disables it. HTTPS requires `cert_file` and `key_file`.
-        https_port as "ports.https": i32 = -1, in ..=65535, "-https-port=<port>";
+        https_port as "ports.https": Port = Port::Number(-1), in ..=Port::MAX, "-https-port=<port>";
         /// Port for DNS. -1 disables it.
-        dns_port as "ports.dns": i32 = 8600, in ..=65535, "-dns-port=<port>";
+        dns_port as "ports.dns": Port = Port::Number(8600), in ..=Port::MAX, "-dns-port=<port>";
         /// TCP port on which a server accepts requests from other agents.
         server_port as "ports.server": i32 = 8300, in 0..=65535, "-server-port=<port>";
         /// Port for gossip within the datacenter (TCP and UDP).
         serf_lan_port as "ports.serf_lan": i32 = 8301, in 0..=65535, "-serf-lan-port=<port>";
         /// Port on which a server listens for gossip between datacenters (TCP and UDP). -1 disables it. Without this
         /// port, the server cannot join remote datacenters.
-        serf_wan_port as "ports.serf_wan": i32 = 8302, in ..=65535, "-serf-wan-port=<port>";
+        serf_wan_port as "ports.serf_wan": Port = Port::Number(8302), in ..=Port::MAX, "-serf-wan-port=<port>";
     }
     "HTTP" {
         /// Serves the web UI at `/ui/`.
@@ -323,10 +328,10 @@ settings! {
         /// Watches that the agent runs. A watch invokes a handler, such as a command, whenever a key, a service or
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
-        /// through the HTTP API. If false, they are disabled, unless `enable_local_script_checks` is true. If you omit
-        /// both settings, script checks are allowed, but the HTTP API accepts them only from certain callers. See "Who
-        /// may run commands" in the guide to services and checks.
+        /// If true, script checks (checks that run a command) are allowed in configuration files and through the HTTP
+        /// API. If false, they are disabled, unless `enable_local_script_checks` is true. If you omit both settings,
+        /// they are allowed only in configuration files. See "Who may run commands" in the guide to services and
+        /// checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks", on reload;
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
@@ -349,7 +354,7 @@ settings! {
         /// has been critical for longer than that check's `deregister_critical_service_after`.
         check_reap_interval: Duration = Duration::from_secs(15), in ABOVE_ZERO;
         /// Prevents `lictor exec` from running commands on this node.
-        disable_remote_exec: bool, default "true, or false with `-dev`", on reload;
+        disable_remote_exec: bool, default "true", on reload;
         /// Predefined commands that `lictor exec -name=NAME` can run on this node. Each command has a `name` and `args`
         /// (the program and its arguments). It may also have `params` (values that the caller supplies) and a
         /// `timeout`.
@@ -362,11 +367,11 @@ settings! {
     }
     "Access control" {
         /// Datacenter whose servers store the ACL tokens. Setting it also enables access control. This is the older
-        /// alternative to `acl.enabled` with `primary_datacenter`.
+        /// alternative to `acl.enabled` with `primary_datacenter`, which must not name another datacenter.
         acl_datacenter: String;
-        /// Enables access control. Without access control, every request is allowed, even if `acl_default_policy` is
-        /// `deny`. As a safeguard, a server refuses to start if `acl_default_policy` is `deny` but neither
-        /// `acl.enabled` nor `acl_datacenter` is set.
+        /// Enables access control. Without access control, every request is allowed. An agent therefore refuses to
+        /// start with a `deny` policy, a management token or `acl_enforce_version_8`, unless `acl.enabled` or
+        /// `acl_datacenter` is set. With an explicit false, those settings may stay in the files.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
@@ -395,27 +400,27 @@ settings! {
         /// Token that the agent uses to register the services and checks in configuration files. A `token` in the
         /// definition of a service or check takes precedence.
         acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`", on reload;
-        /// How long an agent caches the permissions of a token.
+        /// How long an agent caches the permissions of a token. For more than 30s, also raise `acl.policy_ttl` and
+        /// `acl.role_ttl`.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
         /// How long an agent caches a policy. A token is cached together with its policies and roles, so they all
         /// expire after the shortest of `acl_ttl`, `acl.policy_ttl` and `acl.role_ttl`.
-        acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
+        acl_policy_ttl as "acl.policy_ttl": Duration, default "30s";
         /// How long an agent caches a role. See `acl.policy_ttl`.
-        acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
+        acl_role_ttl as "acl.role_ttl": Duration, default "30s";
         /// Makes `lictor acl set-agent-token` save tokens in the agent's data directory, so that they survive a
         /// restart. Saved tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
         /// Extends access control to operations on nodes, agents and sessions, as Consul has done since version 0.8. If
-        /// this setting is false, those operations need no token. In that case, also set `enable_script_checks` to
-        /// false, so that a caller without a token cannot register a health check that runs a command.
-        acl_enforce_version_8: bool, default "true if `acl.enabled` is true, otherwise false";
+        /// this setting is false, those operations need no token.
+        acl_enforce_version_8: bool, default "true";
         /// Requires the `key:list` permission, instead of `key:read`, to list the keys under a prefix.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
     }
     "Certificates (TLS)" {
         /// File with the certificate of the certificate authority (CA) that signed the agents' certificates.
         ca_file | "tls.defaults.ca_file": String, on reload;
-        /// Directory with the certificates of several trusted CAs. Without `ca_file`, it may also be a file. See
+        /// Directory with the certificates of several trusted CAs, or a file. It is ignored beside `ca_file`. See
         /// [which CAs are trusted](#trusted-cas).
         ca_path | "tls.defaults.ca_path": String, on reload;
         /// File with this agent's certificate, followed by any intermediate certificates.
@@ -433,12 +438,14 @@ settings! {
         /// Uses TLS for outgoing connections to other agents, and verifies their certificates.
         verify_outgoing | "tls.defaults.verify_outgoing" | "tls.internal_rpc.verify_outgoing": bool = false, on reload;
         /// Accepts another agent as a server only if that agent's certificate is valid for
-        /// `server.<datacenter>.<domain>`. Implies `verify_outgoing`.
-        verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false, on reload;
+        /// `server.<datacenter>.<domain>`. `true` implies `verify_outgoing`. If you omit it, agents verify the name once
+        /// [all servers of the datacenter have it](../guide/security.md#tls-between-agents).
+        verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool, default "automatic", on reload;
         /// Comma-separated list of the allowed cipher suites, such as `TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384`. If the
         /// list contains no TLS 1.3 suite, all TLS 1.3 suites are allowed.
         tls_cipher_suites | "tls.defaults.tls_cipher_suites": String, default "all supported suites", on reload;
-        /// Makes a server issue certificates to client agents, but only while `verify_server_hostname` is set.
+        /// Makes a server issue certificates to client agents, but only while it verifies the servers' name
+        /// (`verify_server_hostname`).
         auto_encrypt_allow_tls as "auto_encrypt.allow_tls": bool = false;
         /// Lifetime of the certificates that a server issues. Client agents renew them before they expire.
         auto_encrypt_cert_ttl as "auto_encrypt.cert_ttl": Duration = Duration::from_hours(72), in CERTIFICATE_LIFETIMES;
@@ -495,9 +502,10 @@ settings! {
         /// Encrypts outgoing gossip. Set it to false only temporarily, while you migrate a running cluster to encrypted
         /// gossip.
         encrypt_verify_outgoing: bool = true;
-        /// Networks in which the agents of this datacenter may be, in CIDR notation. This agent ignores gossip from and
-        /// about other addresses. Set the same list on all agents. The list does not protect `ports.server`.
-        serf_lan_allowed_cidrs: Vec<String>, default "all addresses", "-serf-lan-allowed-cidrs=<network>";
+        /// Networks in which the agents of this datacenter may be, in CIDR notation. This agent ignores other addresses
+        /// on the gossip port and the server port. Set the same list on all agents.
+        serf_lan_allowed_cidrs: Vec<String>, default "private networks; all addresses once a gossip key or TLS is \
+            enforced", "-serf-lan-allowed-cidrs=<network>";
         /// Time after which a failed agent is removed from the member list. 0s selects the default, and less than
         /// 8h causes a warning.
         reconnect_timeout: Duration = 72 * HOUR;
@@ -543,8 +551,9 @@ settings! {
         advertise_serf_wan as "advertise_addrs.serf_wan": String, default "`advertise_addr_wan` and `ports.serf_wan`";
         /// IP address on which a server listens for gossip between datacenters.
         serf_wan_bind as "serf_wan" | "serf_wan_bind": AddressTemplate, default "`bind_addr`", "-serf-wan-bind=<address>";
-        /// Same as `serf_lan_allowed_cidrs`, but for gossip between datacenters. Include this datacenter's servers.
-        serf_wan_allowed_cidrs: Vec<String>, default "all addresses", "-serf-wan-allowed-cidrs=<network>";
+        /// Same as `serf_lan_allowed_cidrs`, but for traffic between datacenters. Include this datacenter's servers.
+        serf_wan_allowed_cidrs: Vec<String>, default "`serf_lan_allowed_cidrs`, or else private networks; all \
+            addresses once a gossip key or TLS is enforced", "-serf-wan-allowed-cidrs=<network>";
         /// Makes this agent's responses show the WAN address (`advertise_addr_wan`) of nodes in remote datacenters,
         /// instead of their LAN address.
         translate_wan_addrs: bool = false;

@@ -65,8 +65,7 @@ fn tables() -> String {
     }
     text += &heading("Rejected settings", &["key", "advice"]);
     for feature in UNSUPPORTED_FEATURES {
-        let names = feature.names.iter().map(|name| format!("{}.{name}", feature.key)).collect::<Vec<_>>();
-        text += &row(&[&code(names.iter().map(String::as_str)), feature.instead]);
+        text += &row(&[&code([&*feature.name()]), feature.instead]);
     }
     text
 }

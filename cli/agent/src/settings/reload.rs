@@ -8,7 +8,7 @@
 //!
 //! A setting that this file does not name is treated cautiously: it is a guard, or it waits for the guards.
 
-use lictor_core::config::ApiScripts;
+use lictor_core::config::ScriptChecks;
 
 use super::table::Setting;
 use super::{Count, Decimal, PartialConfig, SETTINGS};
@@ -53,17 +53,18 @@ impl PartialConfig {
             .collect()
     }
 
-    /// Returns whether remote execution is enabled, which by default it is only in development mode.
+    /// Returns whether remote execution is enabled.
     pub(crate) fn has_remote_exec(&self) -> bool {
-        !self.disable_remote_exec.unwrap_or(self.dev != Some(true))
+        self.disable_remote_exec == Some(false)
     }
 
-    /// Returns whether script checks are enabled, and who may register them through the API.
-    pub(crate) fn scripts(&self) -> (bool, ApiScripts) {
+    /// Returns the script checks that the two settings allow.
+    pub(crate) const fn script_checks(&self) -> ScriptChecks {
         match (self.enable_script_checks, self.enable_local_script_checks) {
-            (Some(true), _) => (true, ApiScripts::Allowed),
-            (None, None) => (true, ApiScripts::NeedAgentWrite),
-            (_, in_files) => (in_files == Some(true), ApiScripts::Refused),
+            (Some(true), _) => ScriptChecks::All,
+            (_, Some(true)) => ScriptChecks::Files,
+            (None, None) => ScriptChecks::FilesAndStored,
+            _ => ScriptChecks::Disabled,
         }
     }
 }
@@ -92,7 +93,7 @@ fn is_safe_change(key: &str, old: &PartialConfig, new: &PartialConfig) -> bool {
         "disable_remote_exec" => old.has_remote_exec() || !new.has_remote_exec(),
         "exec.only_named_commands" => !new.has_remote_exec() || keeps(|config| config.exec_only_named_commands),
         "exec.commands" => !new.has_remote_exec() || new.exec_commands.is_none(),
-        "enable_script_checks" | "enable_local_script_checks" => script_level(new) <= script_level(old),
+        "enable_script_checks" | "enable_local_script_checks" => new.script_checks() <= old.script_checks(),
         "enable_agent_tls_for_checks" => new.enable_agent_tls_for_checks != Some(true),
         "acl_token" => is_unset(&new.acl_token),
         "acl_agent_master_token" => is_unset(&new.acl_agent_master_token),
@@ -128,16 +129,6 @@ fn is_safe_change(key: &str, old: &PartialConfig, new: &PartialConfig) -> bool {
         }
         "limits.request_limits.mode" => old.request_limits_mode.as_deref() != Some("enforcing"),
         _ => false,
-    }
-}
-
-/// Ranks the settings for script checks. A higher level allows everything that a lower level allows.
-fn script_level(config: &PartialConfig) -> u8 {
-    match config.scripts() {
-        (false, _) => 0,
-        (true, ApiScripts::Refused) => 1,
-        (true, ApiScripts::NeedAgentWrite) => 2,
-        (true, _) => 3,
     }
 }
 

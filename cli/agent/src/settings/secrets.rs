@@ -91,6 +91,12 @@ impl Secrets {
     /// Returns the secrets as settings. A file that has become unusable keeps its previous value, with a warning. No
     /// error or warning quotes a variable, because a user may have put a secret in place of a path.
     pub(crate) fn read(&self, warnings: &mut Vec<String>) -> Result<PartialConfig, String> {
+        if let Some(name) = self.unknown.first() {
+            let known = VARIABLES.map(|(variable, _)| variable).join(", ");
+            return Err(format!(
+                "the variable {name:?} is unknown: unset it, or use one of {known}, with _FILE for a file"
+            ));
+        }
         let mut config = PartialConfig::default();
         for secret in self.secrets.iter() {
             let value = secret.read(warnings)?;
@@ -101,9 +107,6 @@ impl Secrets {
                 warnings.push(format!("the quotes around the secret of {} count as part of it", secret.variable));
             }
             *(secret.field)(&mut config) = value;
-        }
-        for name in &self.unknown {
-            warnings.push(format!("the variable {name:?} is unknown and ignored: check its spelling"));
         }
         Ok(config)
     }
@@ -194,10 +197,16 @@ mod tests {
     }
 
     #[test]
-    fn misspelled_names_and_quotes_cause_warnings_without_the_secret() {
+    fn misspelled_names_are_refused_without_the_secret() {
+        for name in ["LICTOR_ACL_TOKEN_AGENT", "LICTOR_ENCRYPT_KEY", "LICTOR_ACL_ENABLED"] {
+            let error = secrets(&[(name, "hunter2")]).read(&mut Vec::new()).unwrap_err();
+            assert!(error.contains(name) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn quotes_cause_a_warning_without_the_secret() {
         for (name, value, count) in [
-            ("LICTOR_ACL_TOKEN_AGENT", "hunter2", 1),
-            ("LICTOR_ENCRYPT_KEY", "hunter2", 1),
             ("LICTOR_ACL_TOKENS_AGENT", "\"hunter2\"", 1),
             ("LICTOR_ACL_TOKENS_AGENT", "'hunter2", 0),
             ("LICTOR_PORT", "1", 0),

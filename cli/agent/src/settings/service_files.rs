@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 
 use lictor_api::definition;
-use lictor_core::registrations::Origin;
 use serde_json::{Map, Value};
 
 use super::files::{self, Format};
@@ -20,14 +19,6 @@ pub struct ServiceInFile {
     pub name: String,
     /// The body for `/v1/agent/service/register`.
     pub body: Value,
-    /// A message about the first unknown key of the definition, if it has one.
-    pub unknown_key: Option<String>,
-}
-
-/// Returns whether `warning` is about an unknown key in a service or check definition.
-#[must_use]
-pub fn is_about_unknown_key(warning: &str) -> bool {
-    warning.contains(": unknown key ")
 }
 
 /// Returns the services in files and directories, and the warnings about those files.
@@ -43,15 +34,14 @@ pub fn read(paths: &[PathBuf]) -> Result<(Vec<ServiceInFile>, Vec<String>), Stri
         for file in listed {
             let (name, text) = (file.display().to_string(), files::read_text(&file)?);
             let remarks = files::parse(&name, &text, Format::of(&file).unwrap_or(Format::Json))?.remarks;
-            let remarks = remarks.into_iter().filter(|remark| !is_about_unknown_key(remark));
-            warnings.extend(remarks.map(|remark| format!("{name}: {remark}")));
+            warnings.extend(remarks.iter().map(|remark| format!("{name}: {remark}")));
             let Value::Object(settings) = hcl::parse(&text)?.value else { continue };
             for (key, value) in settings {
                 match (&*key, value) {
-                    ("service", one) => services.push(service(&name, one)?),
+                    ("service", one) => services.push(service(one)?),
                     ("services", Value::Array(all)) => {
                         for one in all {
-                            services.push(service(&name, one)?);
+                            services.push(service(one)?);
                         }
                     }
                     _ => warnings.push(format!("{name}: ignoring {key}, which is not part of a service definition")),
@@ -62,15 +52,13 @@ pub fn read(paths: &[PathBuf]) -> Result<(Vec<ServiceInFile>, Vec<String>), Stri
     Ok((services, warnings))
 }
 
-fn service(file: &str, mut body: Value) -> Result<ServiceInFile, String> {
+fn service(mut body: Value) -> Result<ServiceInFile, String> {
     let service = definition::service_in_file(&body, true)?;
-    let remarks = definition::judge_service(&body, &service, Origin::File)?;
-    let unknown_key = remarks.iter().find(|remark| is_about_unknown_key(remark)).map(|it| format!("{file}: {it}"));
     if let Some(fields) = body.as_object_mut() {
         adapt_to_api(fields);
     }
     let id = if service.id.is_empty() { service.name.clone() } else { service.id };
-    Ok(ServiceInFile { id, name: service.name, body, unknown_key })
+    Ok(ServiceInFile { id, name: service.name, body })
 }
 
 /// Rewrites the fields that have a different meaning in an API request than in a file.
@@ -110,8 +98,8 @@ mod tests {
             check { name = "second", tcp = "localhost:1", interval = "10s" }
         }"#;
         let in_file = hcl::parse(text).unwrap().value["service"].take();
-        let read = service("web.hcl", in_file.clone()).unwrap();
-        assert_eq!((&*read.id, read.unknown_key), ("web", None));
+        let read = service(in_file.clone()).unwrap();
+        assert_eq!(read.id, "web");
         assert_eq!(definition::service(&read.body), definition::service_in_file(&in_file, false));
     }
 }

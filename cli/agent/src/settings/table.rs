@@ -172,6 +172,7 @@ pub(super) use {on, or, settings, value};
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Port;
 
     #[test]
     fn later_settings_take_precedence_and_lists_are_merged() {
@@ -200,7 +201,12 @@ mod tests {
         let text = |text: &str| Some(text.to_owned());
         let before = PartialConfig { log_level: text("info"), node_name: text("a"), ..PartialConfig::default() };
         let meta = Some([("rack".to_owned(), "1".to_owned())].into());
-        let after = PartialConfig { log_level: text("debug"), https_port: Some(1), node_meta: meta, ..before.clone() };
+        let after = PartialConfig {
+            log_level: text("debug"),
+            https_port: Some(Port::Number(1)),
+            node_meta: meta,
+            ..before.clone()
+        };
         assert_eq!(before.reloaded(&after, false).changed(&after), ["ports.https"]);
         assert!(before.changed(&before).is_empty());
     }

@@ -23,7 +23,8 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "connect", "default_intention_policy", "addresses.grpc", "addresses.grpc_tls", "config_entries", "enable_central_service_config",
         "locality", "peering", "ports.expose_max_port", "ports.expose_min_port", "ports.grpc", "ports.grpc_tls", "ports.proxy_max_port",
         "ports.proxy_min_port", "ports.sidecar_max_port", "ports.sidecar_min_port", "primary_gateways", "primary_gateways_interval",
-        "performance.enable_xds_load_balancing", "tls.grpc", "xds",
+        "federation_state_anti_entropy_sync_interval", "limits.grpc_max_conns_per_client", "performance.enable_xds_load_balancing",
+        "tls.grpc", "xds",
     ], &["grpc-port=", "grpc-tls-port=", "primary-gateway="]),
     because("the web UI is built in", &["ui_config.dir", "ui_dir"], &["ui-dir="]),
     because("the web UI does not contact other hosts", &[
@@ -39,7 +40,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "telemetry.dogstatsd_tags", "telemetry.retry_failed_connection", "telemetry.statsite_address",
     ], &[]),
     because("Lictor does not have these metrics", &[
-        "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
+        "telemetry.certificate", "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
     ], &[]),
     because("Lictor reads cloud auto-join only from provider= entries in retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
@@ -67,7 +68,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "acl.enable_token_replication", "enable_acl_replication",
     ], &[]),
     because("each agent determines from its own configuration whether access control is enabled", &[
-        "acl.disabled_ttl",
+        "acl.disabled_ttl", "acl_disabled_ttl",
     ], &[]),
     because("the server name in certificates is always server.<datacenter>.<domain>", &["server_name"], &[]),
     because("only secure cipher suites are offered, so their order does not matter", &[
@@ -85,7 +86,8 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "dns_config.prefer_namespace", "dns_config.recursor_strategy",
     ], &[]),
     because("these limits are not configurable", &[
-        "http_config.max_header_bytes", "limits.https_handshake_timeout", "limits.rpc_client_timeout",
+        "http_config.idle_timeout", "http_config.max_header_bytes", "http_config.read_header_timeout", "http_config.read_timeout",
+        "http_config.write_timeout", "limits.https_handshake_timeout", "limits.rpc_client_timeout",
         "limits.rpc_handshake_timeout", "performance.grpc_keepalive_interval",
         "performance.grpc_keepalive_timeout", "performance.rpc_hold_timeout",
     ], &[]),
@@ -94,15 +96,15 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("Lictor sends no usage data or update checks, and needs no license", &[
         "cloud", "disable_anonymous_signature", "disable_update_check", "license_path", "reporting",
     ], &[]),
-    because("these settings apply only to connections to other agents; set them in tls.internal_rpc", &[
-        "tls.https.verify_outgoing", "tls.https.verify_server_hostname",
+    because("this setting applies only to connections to other agents; set it in tls.internal_rpc", &[
+        "tls.https.verify_outgoing",
     ], &[]),
     because("HashiCorp has discontinued the Atlas service", &[
         "atlas_acl_token", "atlas_endpoint", "atlas_infrastructure", "atlas_join", "atlas_token",
     ], &["atlas=", "atlas-endpoint=", "atlas-join", "atlas-token="]),
     because("these settings configure parts of Consul that Lictor does not have", &[
         "cache", "disable_http_unprintable_char_filter", "disable_kv_key_validation", "enable_debug",
-        "experiments", "raft_boltdb", "raft_logstore", "raft_protocol", "rpc", "rpc_streaming", "use_streaming_backend",
+        "experiments", "raft_boltdb", "raft_logstore", "raft_protocol", "rpc", "rpc_streaming", "token_dirs", "use_streaming_backend",
     ], &["raft-protocol="]),
     because("only Consul's own tests use these settings", &[
         "ae_interval", "build_date", "check_deregister_interval_min", "consul", "license_poll_base_time", "license_poll_max_time",
@@ -111,23 +113,33 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     ], &[]),
 ];
 
-/// A key for a security feature that Lictor does not implement. The key is accepted only if its value leaves the
-/// feature disabled.
+/// A guard that Lictor does not implement at this key. The key is accepted only if its value leaves the guard disabled.
 pub(super) struct UnsupportedFeature {
     pub(super) key: &'static str,
-    /// The fields under `key` that turn the feature on, such as `enabled` in `auto_config.enabled`.
-    pub(super) names: &'static [&'static str],
+    /// The field under `key` that turns the guard on, or `None` if `key` itself does.
+    switch: Option<&'static str>,
     pub(super) instead: &'static str,
 }
 
+const MOVE_TO_RPC: &str = "move it to tls.internal_rpc, which applies to connections between agents";
+
 #[rustfmt::skip]
 pub(super) const UNSUPPORTED_FEATURES: &[UnsupportedFeature] = &[
-    UnsupportedFeature { key: "auto_config", names: &["enabled"], instead: "give each agent its own settings and certificate" },
+    UnsupportedFeature { key: "auto_config", switch: Some("enabled"), instead: "give each agent its own settings and certificate" },
+    UnsupportedFeature { key: "tls.grpc", switch: Some("verify_server_hostname"), instead: MOVE_TO_RPC },
+    UnsupportedFeature { key: "tls.https.verify_server_hostname", switch: None, instead: MOVE_TO_RPC },
 ];
+
+impl UnsupportedFeature {
+    /// Returns the full key that turns the guard on.
+    pub(super) fn name(&self) -> String {
+        self.switch.map_or_else(|| self.key.to_owned(), |switch| format!("{}.{switch}", self.key))
+    }
+}
 
 /// Returns all ignored keys.
 pub(super) fn keys() -> impl Iterator<Item = &'static str> {
-    let features = UNSUPPORTED_FEATURES.iter().map(|feature| feature.key);
+    let features = UNSUPPORTED_FEATURES.iter().map(|feature| feature.key).filter(|key| reason_ignored(key).is_none());
     WITHOUT_EFFECT.iter().flat_map(|some| some.keys).copied().chain(features)
 }
 
@@ -146,14 +158,10 @@ pub(super) fn reject_unsupported(key: &str, value: &Value) -> Result<(), String>
         Value::String(text) => !text.is_empty(),
         _ => true,
     };
-    let Some(UnsupportedFeature { names, instead, .. }) =
-        UNSUPPORTED_FEATURES.iter().find(|feature| feature.key == key)
-    else {
-        return Ok(());
-    };
-    match names.iter().find(|name| value.get(**name).is_some_and(is_given)) {
-        Some(name) => Err(format!("'{key}.{name}' is not supported: {instead}")),
-        None => Ok(()),
+    let Some(feature) = UNSUPPORTED_FEATURES.iter().find(|feature| feature.key == key) else { return Ok(()) };
+    match is_given(feature.switch.map_or(value, |switch| &value[switch])) {
+        true => Err(format!("'{}' is not supported: {}", feature.name(), feature.instead)),
+        false => Ok(()),
     }
 }
 
@@ -193,12 +201,17 @@ mod tests {
 
     #[test]
     fn only_enabled_unsupported_features_are_rejected() {
-        assert!(
-            reject_unsupported("auto_config", &json!({ "enabled": true })).unwrap_err().contains("is not supported")
-        );
+        for (key, value) in [
+            ("auto_config", json!({ "enabled": true })),
+            ("tls.grpc", json!({ "verify_server_hostname": true })),
+            ("tls.https.verify_server_hostname", json!(true)),
+        ] {
+            assert!(reject_unsupported(key, &value).unwrap_err().contains("is not supported"), "{key}");
+        }
         for (key, value) in [
             ("auto_config", json!({ "enabled": false, "intro_token": "a" })),
             ("auto_config", json!(null)),
+            ("tls.https.verify_server_hostname", json!(false)),
             ("ui_dir", json!("/ui")),
         ] {
             assert_eq!(reject_unsupported(key, &value), Ok(()), "{key}");

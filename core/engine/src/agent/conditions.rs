@@ -44,6 +44,16 @@ impl Agent {
             for name in &self.membership.view().old_agents.datacenters {
                 conditions.push(Condition { level: Level::Failing, kind: Kind::OldDatacenter, detail: name.clone() });
             }
+            if let Some(name) = self.membership.missing_server_name(&self.cx.config) {
+                conditions.push(Condition { level: Level::Warning, kind: Kind::ServerName, detail: name });
+            }
+            if let Some(setting) = self.membership.trust().unenforced_setting() {
+                conditions.push(Condition {
+                    level: Level::Warning,
+                    kind: Kind::Unenforced,
+                    detail: setting.to_owned(),
+                });
+            }
             conditions.extend(self.gossip_port_condition());
             conditions.extend(self.session_conditions());
         } else {

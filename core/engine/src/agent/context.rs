@@ -243,7 +243,7 @@ impl Context {
         let Config { id: from, address: own, protocol: knows, .. } = *self.config;
         let envelope = Envelope { from, to, address: own, cluster: self.cluster, body, knows, reads };
         let header = is_checked.then(|| Box::new(Header { annotation, ..self.header.clone() }));
-        self.output(Output::Packet { to: address, packet: Packet { envelope, header } });
+        self.output(Output::Packet { to: address, packet: Packet { envelope, header, source: None } });
     }
 
     /// Sends a message to a server in another datacenter. The envelope carries this server's WAN address for the reply.

@@ -63,6 +63,8 @@ pub(crate) enum WhenDurable {
     Cluster,
     /// Record that the names and IDs of remote datacenters have been saved.
     DatacenterNames,
+    /// Record that the datacenters whose servers must prove their name have been saved.
+    ServerNames,
     /// Reply to the keyring requests that were waiting for this write. The write saves all changes up to `revision`.
     Keyring { wan: bool, revision: u64 },
 }

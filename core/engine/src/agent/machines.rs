@@ -80,6 +80,7 @@ impl Agent {
     /// Handles the current set of servers in the pool. A server uses the set to bootstrap a cluster, and a client agent
     /// uses it to route calls.
     pub(super) fn poll_servers(&mut self) {
+        self.membership.poll_server_names(&mut self.cx, &RaftView::new(&self.raft));
         let is_changed = self.membership.take_changed();
         if self.cx.config.server {
             let raft = RaftView::new(&self.raft);
@@ -173,6 +174,8 @@ impl Agent {
 
     /// Proposes the changes that reconcile the raft configuration and the catalog with the gossip pool.
     pub(super) fn reconcile(&mut self) {
+        // A new cluster must decide before it adds its first server.
+        self.membership.poll_server_names(&mut self.cx, &RaftView::new(&self.raft));
         self.demote_untrusted();
         self.membership.observe_catalog(self.cx.now, &self.store);
         let raft = RaftView::new(&self.raft);
@@ -295,6 +298,7 @@ impl Agent {
             WhenDurable::ReplicaLag => self.calls.replica_lag.was_stale.handle_written(self.cx.now, outcome),
             WhenDurable::Cluster => self.membership.handle_cluster_written(self.cx.now, outcome),
             WhenDurable::DatacenterNames => self.membership.handle_datacenter_names_written(outcome),
+            WhenDurable::ServerNames => self.membership.handle_server_names_written(self.cx.now, outcome),
             WhenDurable::CheckStates => {
                 for ticket in self.services.registrations.handle_states_written(outcome) {
                     self.calls.reply(ticket, reply());

@@ -1,6 +1,6 @@
 //! Validates messages from other agents and dispatches them to raft, a state machine or a call.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::Agent;
 use super::calls::tracked::Tracked;
@@ -16,13 +16,21 @@ use crate::peers::wire::Malformed;
 use crate::protocol::Protocol;
 use crate::raft::{Change, Entry, Message, MessageKind, Payload};
 use crate::state::store::Command;
+use crate::trust::Pool;
 
 impl Agent {
     /// Validates a message, records its sender, and dispatches it.
-    pub(super) fn handle_message(&mut self, envelope: Envelope, header: Option<&Header>) {
+    pub(super) fn handle_message(&mut self, envelope: Envelope, header: Option<&Header>, source: Option<IpAddr>) {
         let Some(origin) = self.cx.origin_of(&envelope) else {
             return self.drop_message(Some(envelope.address), Malformed::Misdirected);
         };
+        let pool = if origin == Origin::Here { Pool::Lan } else { Pool::Wan };
+        let is_between_servers = envelope.body.concerns_log() || matches!(envelope.body, Body::Bootstrap(_));
+        if let Err(why) = self.membership.trust().check_message(pool, source, envelope.address.ip(), is_between_servers)
+        {
+            let from = SocketAddr::new(source.unwrap_or(envelope.address.ip()), envelope.address.port());
+            return self.drop_message(Some(from), Malformed::Stranger(why));
+        }
         if envelope.knows < Protocol::FLOOR {
             return self.refuse_old_agent(&envelope);
         }

@@ -70,6 +70,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use access::Access;
@@ -116,7 +117,8 @@ use crate::time::{Duration, Instant};
 pub use calls::activity::Operation;
 
 pub(crate) use access::imported_tokens;
-pub(crate) use membership::{persisted::imported_members, wan::imported_wan};
+pub(crate) use membership::persisted::{imported_members, saved_members};
+pub(crate) use membership::wan::{imported_wan, saved_remote_servers};
 
 /// The deterministic state machine of one agent. See [`crate::io`] for the contract with its driver.
 ///
@@ -278,7 +280,6 @@ impl Agent {
         agent.apply_committed();
         agent.access.restore(&mut agent.cx, &recovered.files);
         agent.calls.replica_lag.restore(&mut agent.cx, &recovered.files);
-        agent.membership.allow_networks(agent.cx.config.networks.clone());
         agent.membership.set_must_rejoin(recovered.must_rejoin);
         agent.membership.show_syncing(&mut agent.cx, agent.services.registrations.advertises_syncing());
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
@@ -286,6 +287,7 @@ impl Agent {
             agent.restore_bootstrap_file(initial);
         }
         agent.restore_log_identity(&recovered.files, was_empty);
+        agent.membership.update_trust(&agent.cx.config, &RaftView::new(&agent.raft));
         // Other threads serve reads from this view even before the first batch, so the view must already reflect the stored
         // tokens and a probation.
         agent.view = Arc::new(agent.take_view());
@@ -309,6 +311,8 @@ impl Agent {
         self.timers_deferred = match &input {
             Input::Call { .. } => true,
             Input::Packet(packet) => matches!(packet.envelope.body, Body::Forward(_) | Body::ForwardReply { .. }),
+            // The timers start the first join, which must also carry the tags of the driver's other settings.
+            Input::ServerName(_) => true,
             _ => false,
         };
 
@@ -320,7 +324,7 @@ impl Agent {
                 self.admit(Caller::Client(id), call, Arrival::default());
             }
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
-            Input::Packet(packet) => self.handle_message(packet.envelope, packet.header.as_deref()),
+            Input::Packet(packet) => self.handle_message(packet.envelope, packet.header.as_deref(), packet.source),
             Input::Datagram { from, bytes } => self.membership.gossip.handle_datagram(now, from, &bytes),
             Input::Stream { from, bytes } => self.membership.gossip.handle_stream(now, from, &bytes),
             Input::Unreachable { to, reason } => self.membership.gossip.handle_unreachable(now, to, &reason),
@@ -352,6 +356,7 @@ impl Agent {
             }
             Input::ReconnectTimeout(timeout) => self.membership.advertise_reconnect_timeout(&self.cx, timeout),
             Input::CheckSettings(settings) => self.services.registrations.set_check_settings(settings),
+            Input::ServerName(settings) => self.membership.set_name_settings(&mut self.cx, settings),
             Input::Backlog(is_full) => self.calls.set_backlog(now, is_full),
             Input::Drain => self.begin_draining(),
             Input::Timeout => {}
@@ -548,6 +553,12 @@ impl Agent {
     /// Returns the name and persisted ID of each known remote datacenter. Meant for checkers and statistics.
     pub fn datacenter_ids(&self) -> impl Iterator<Item = (&str, Uuid)> {
         self.membership.datacenter_ids()
+    }
+
+    /// Returns the datacenters whose servers must prove their name. [`Output::VerifyServers`] reports each change.
+    #[must_use]
+    pub const fn verified_datacenters(&self) -> &BTreeSet<String> {
+        self.membership.verified_datacenters()
     }
 
     /// Returns the servers that can receive this agent's calls for another datacenter. Meant for checkers and

@@ -145,6 +145,9 @@ pub struct Reloadable {
     /// The switches for running commands, or `None` to leave them unchanged.
     #[serde(skip)]
     pub(crate) execution: Option<Execution>,
+    /// The state of TLS between agents, or `None` to leave it unchanged.
+    #[serde(skip)]
+    pub peer_tls: Option<crate::trust::Enforcement>,
     /// The definitions that the driver passes to [`Request::Redefine`] next. If the agent would reject them under the
     /// new settings, the request fails and changes nothing.
     #[serde(skip)]
@@ -155,26 +158,35 @@ pub struct Reloadable {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Execution {
     pub(crate) remote_exec: bool,
-    pub(crate) script_checks: bool,
-    pub(crate) api_scripts: ApiScripts,
+    pub(crate) script_checks: ScriptChecks,
 }
 
-/// The policy for registering script checks, including Docker checks, through the API.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ApiScripts {
-    /// The caller needs `agent:write` to register a script check, as long as `agent` ACL rules are enforced. This is
-    /// the default when both `enable_script_checks` and `enable_local_script_checks` are omitted.
+/// The script checks, including Docker checks, that an agent runs. Each variant allows all that the previous one allows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ScriptChecks {
+    /// No scripts.
+    Disabled,
+    /// The scripts in configuration files (`enable_local_script_checks`).
+    Files,
+    /// Also the scripts that release 0.7 or earlier accepted without a setting. The API accepts only their unchanged
+    /// definitions. This applies if both settings are omitted.
     #[default]
-    NeedAgentWrite,
-    /// Registering a script check requires only the usual ACL permission for its service or node.
-    /// `enable_script_checks` selects this policy.
-    Allowed,
-    /// Only configuration files may define script checks (`enable_local_script_checks`).
-    Refused,
+    FilesAndStored,
+    /// Also new scripts from the API (`enable_script_checks`).
+    All,
 }
 
 impl Request {
+    /// Returns whether the request registers a check that has a command.
+    pub(crate) fn names_script(&self) -> bool {
+        let has_command = |check: &CheckDefinition| !check.script.is_empty() || !check.args.is_empty();
+        match self {
+            Self::RegisterCheck(check) => has_command(check),
+            Self::RegisterService(service) | Self::ReplaceService(service) => service.checks.iter().any(has_command),
+            _ => false,
+        }
+    }
+
     /// Returns whether the request is read-only.
     #[must_use]
     pub const fn is_read(&self) -> bool {

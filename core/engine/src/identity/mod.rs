@@ -18,6 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use uuid::Uuid;
 
 use crate::protocol::{Protocol, REMEDY};
+use crate::trust::Rejection;
 
 pub use cluster::LOG_ID_TAG;
 pub(crate) use cluster::{Cluster, LABEL_TAGS, PARENT_LOG_TAG, prevailing_log};
@@ -104,12 +105,9 @@ pub enum Event {
          caught up"
     )]
     Demoted(String),
-    /// The LAN pool has rejected a member or a packet because of this address.
-    #[error("ignoring the agent at {0}: the address is not in serf_lan_allowed_cidrs")]
-    OutsideLan(IpAddr),
-    /// The WAN pool has rejected a member or a packet because of this address.
-    #[error("ignoring the server at {0}: the address is not in serf_wan_allowed_cidrs")]
-    OutsideWan(IpAddr),
+    /// A gossip pool has rejected a member or a packet at this address.
+    #[error("ignoring the agent at {0}: {1}")]
+    Stranger(IpAddr, Rejection),
     /// Two servers were prepared with different snapshots. Each text names a server and its snapshot.
     #[error(
         "not bootstrapping, because the servers have different snapshots: {0}, but {1}. Stop the server with the wrong \
@@ -159,6 +157,12 @@ pub enum Event {
     /// This leader is transferring its leadership to the named server, which still serves agents below the floor.
     #[error("transferring leadership to server {0}, whose release still serves the agents that this server refuses")]
     YieldsToOlderServer(String),
+    /// This leader does not add the named server, whose certificate lacks the name that the datacenter verifies.
+    #[error(
+        "not adding server {0:?}, because its TLS certificate is not a server's. Give it a certificate from `lictor tls \
+         cert create -server`, or set verify_server_hostname to false on all agents"
+    )]
+    ServerUnnamed(String),
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).

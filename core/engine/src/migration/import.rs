@@ -164,8 +164,7 @@ impl<F: Files<Error: Display>> Importer<'_, F> {
             self.add(format!("the LAN members to rejoin ({})", members.len()), imported_members(members));
         }
         if self.listing.has(WAN_LOG) {
-            let mut members = records::members(&read(self.files, WAN_LOG)?, rejoins);
-            members.retain(|name, _| name.rsplit('.').next() != Some(&self.config.datacenter));
+            let members = records::remote_servers(&read(self.files, WAN_LOG)?, rejoins, &self.config.datacenter);
             self.add(format!("the WAN members to rejoin ({})", members.len()), imported_wan(members.into_values()));
         }
         Ok(())

@@ -8,20 +8,19 @@
 //! |---|---|
 //! | `agent/importing` | An import has begun. After a crash, the next start discards `agent/` and repeats the import. |
 //! | `agent/imported` | The import is complete. The last step renames `agent/importing` to this name. |
-//! | `agent/strict-scripts` | Release 0.5 or later has created or imported the directory. See [`script_default`]. |
 //! | `lictor-import` | The hash of Consul's gossip log. If the log differs, Consul has run since the import. |
 //! | `lictor-bootstrap` | The same hash at the time of `lictor snapshot bootstrap`, until the snapshot has been used. |
 
 mod import;
 mod records;
 pub mod rehearsal;
+pub mod survey;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use crate::config::Config;
@@ -30,7 +29,6 @@ use crate::disk::state_file::{self, FOLDER, IMPORTED, UNFINISHED};
 use crate::disk::wal;
 use crate::peers::keyring;
 use crate::recovery::{Files, PEERS, Recovered, bootstrap};
-use crate::services::registrations::ScriptDefault;
 use crate::services::registrations::imported::NetworkRun;
 use crate::state::snapshot;
 
@@ -48,8 +46,8 @@ const WAN_LOG: &str = "serf/remote.snapshot";
 const RAFT: [&str; 3] = ["raft/raft.db", "raft/wal", "raft/snapshots"];
 
 const IMPORTING: &str = "agent/importing";
-/// The first state file of a directory. Only its existence matters, so a crash while it is written does no harm.
-const STRICT_SCRIPTS: &str = "agent/strict-scripts";
+/// A marker that releases 0.5 to 0.7 wrote before any other state. It does not keep Consul's files from being imported.
+const OLD_MARKER: &str = "agent/strict-scripts";
 const LAST_RUN: &str = "lictor-import";
 /// The file that records Consul's last run before `lictor snapshot bootstrap`.
 pub const BOOTSTRAP_RUN: &str = "lictor-bootstrap";
@@ -149,7 +147,7 @@ impl Listing {
 
     /// Returns the files that an agent has written. `lictor snapshot bootstrap` runs before the first start.
     fn state_files(&self) -> impl Iterator<Item = &FileName> {
-        let precedes_start = |name: &str| name.starts_with(bootstrap::FILE) || name == STRICT_SCRIPTS;
+        let precedes_start = |name: &str| name.starts_with(bootstrap::FILE) || name == OLD_MARKER;
         self.0.iter().filter(move |name| name.starts_with(FOLDER) && !precedes_start(name))
     }
 
@@ -203,10 +201,6 @@ impl Takeover {
             } else if listing.has(LAN_LOG) && read(files, BOOTSTRAP_RUN)? != last_run(files, &listing)? {
                 return Err(Refusal::OutdatedSnapshot);
             }
-        }
-        // The marker must be durable before any other state, or a crash would leave a directory that looks old.
-        if (listing.is_unused() || listing.awaits_import()) && !listing.has(STRICT_SCRIPTS) {
-            takeover.write(STRICT_SCRIPTS, state_file::seal(&()));
         }
 
         let was_imported = listing.has(LAST_RUN) && !listing.has(IMPORTING);
@@ -287,28 +281,11 @@ pub fn record_bootstrap<F: Files<Error: Display>>(files: &mut F) -> Result<Vec<F
     Ok(takeover.ops)
 }
 
-/// Returns the default for script checks in a data directory. `files` are the state files that recovery has found after
-/// the [`Takeover`].
-#[must_use]
-pub fn script_default(files: &BTreeMap<FileName, Bytes>) -> ScriptDefault {
-    match (files.contains_key(STRICT_SCRIPTS), files.contains_key(IMPORTED)) {
-        (false, _) => ScriptDefault::LocalUsers,
-        (true, false) => ScriptDefault::OwnUser,
-        (true, true) => ScriptDefault::Nobody,
-    }
-}
-
 /// Removes Consul's files from the names that the driver lists for recovery, if the directory has been imported.
 pub fn hide_consul_files(names: &mut Vec<FileName>) {
     if names.iter().any(|name| name == IMPORTED) {
         names.retain(|name| !name.starts_with(keyring::FOLDER) && !RAFT.contains(&name.as_str()));
     }
-}
-
-/// Returns the name of the file that holds the LAN keyring. `exists` tests for a file in the data directory.
-#[must_use]
-pub fn keyring_file(exists: impl FnOnce(&str) -> bool) -> &'static str {
-    keyring::files(exists(IMPORTED))[0]
 }
 
 fn read<F: Files<Error: Display>>(files: &mut F, name: &str) -> Result<Vec<u8>, Refusal> {

@@ -194,3 +194,10 @@ pub(super) fn members(log: &[u8], rejoin_after_leave: bool) -> BTreeMap<String, 
     }
     members
 }
+
+/// Returns the members in the log of the WAN pool that are not in `datacenter`.
+pub(super) fn remote_servers(log: &[u8], rejoins: bool, datacenter: &str) -> BTreeMap<String, SocketAddr> {
+    let mut members = members(log, rejoins);
+    members.retain(|name, _| name.rsplit('.').next() != Some(datacenter));
+    members
+}

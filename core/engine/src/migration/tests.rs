@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::config::ApiScripts;
+use crate::config::ScriptChecks;
 use crate::id::PeerId;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -67,7 +67,6 @@ fn interrupted_import_starts_over() {
     let finish = |mut directory: Directory| {
         directory.0.remove("checks/01");
         directory.start(&config()).unwrap();
-        directory.0.get_mut(STRICT_SCRIPTS).expect("the marker exists").clear();
         directory
     };
     for (done, next) in ops.iter().enumerate() {
@@ -79,27 +78,9 @@ fn interrupted_import_starts_over() {
 }
 
 #[test]
-fn script_default_follows_the_first_start_in_a_directory() {
-    let old_import = consul().with(IMPORTED, "");
-    for (mut directory, expected) in [
-        (Directory::default(), ScriptDefault::OwnUser),
-        (Directory::default().with("node-id", ""), ScriptDefault::OwnUser),
-        (Directory::default().with(bootstrap::FILE, ""), ScriptDefault::OwnUser),
-        (Directory::default().with(STRICT_SCRIPTS, ""), ScriptDefault::OwnUser),
-        (consul(), ScriptDefault::Nobody),
-        (consul().with(IMPORTING, ""), ScriptDefault::Nobody),
-        (consul().with(STRICT_SCRIPTS, ""), ScriptDefault::Nobody),
-        (Directory::default().with("agent/members", ""), ScriptDefault::LocalUsers),
-        (Directory::default().with(&wal::segment_name(1), ""), ScriptDefault::LocalUsers),
-        (old_import, ScriptDefault::LocalUsers),
-    ] {
-        for _ in 0..2 {
-            directory.start(&config()).unwrap();
-            let files = directory.0.iter().map(|(name, bytes)| (name.clone(), bytes.clone().into())).collect();
-            assert_eq!(script_default(&files), expected, "{:?}", directory.0.keys());
-            directory = directory.with("agent/members", "");
-        }
-    }
+fn old_marker_does_not_prevent_the_import() {
+    let mut directory = consul().with(OLD_MARKER, "");
+    assert_eq!(directory.start(&config()).unwrap().ops, consul().start(&config()).unwrap().ops);
 }
 
 #[test]
@@ -178,10 +159,9 @@ fn mesh_services_and_other_namespaces_are_skipped() {
 
 #[test]
 fn scripts_need_explicit_permission() {
-    for (policy, skipped) in [(ApiScripts::Allowed, 0), (ApiScripts::NeedAgentWrite, 1), (ApiScripts::Refused, 1)] {
+    for (policy, skipped) in [(ScriptChecks::All, 0), (ScriptChecks::FilesAndStored, 1), (ScriptChecks::Files, 1)] {
         let mut config = config();
-        config.local.script_checks = true;
-        config.local.api_scripts = policy;
+        config.local.script_checks = policy;
         let mut directory = consul().with("checks/01", check("", &json!({"ScriptArgs": ["true"], "Interval": 1})));
         assert_eq!(directory.start(&config).unwrap().skipped.len(), skipped);
     }

@@ -1,5 +1,7 @@
 //! Packets: messages between agents that also say which cluster the sender belongs to.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::api::audit::Attribution;
@@ -15,6 +17,8 @@ use crate::raft::Annotation;
 pub struct Packet {
     pub(crate) envelope: Envelope,
     pub(crate) header: Option<Box<Header>>,
+    /// The source address of the connection on which the packet has arrived, if the sender opened that connection.
+    pub(crate) source: Option<IpAddr>,
 }
 
 /// The data that precedes the envelope in a packet.
@@ -63,6 +67,14 @@ pub(crate) enum Audit {
 }
 
 impl Packet {
+    /// Records the source address of the connection on which the packet has arrived. A driver must call this for every
+    /// connection that it has accepted.
+    #[must_use]
+    pub const fn received_from(mut self, source: IpAddr) -> Self {
+        self.source = Some(source);
+        self
+    }
+
     /// Returns the message with its sender and receiver.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
@@ -100,6 +112,6 @@ impl Packet {
 /// Creates a packet without a header.
 impl From<Envelope> for Packet {
     fn from(envelope: Envelope) -> Self {
-        Self { envelope, header: None }
+        Self { envelope, header: None, source: None }
     }
 }

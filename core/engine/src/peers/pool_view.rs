@@ -10,6 +10,7 @@ use crate::identity::Identity;
 use crate::peers::floor::OldAgents;
 use crate::protocol::Protocol;
 use crate::time::Duration;
+use crate::trust::Trust;
 
 /// How long a saved member may stay unseen after a restart. After a power cut, machines boot at different speeds.
 pub(crate) const UNSEEN_GRACE: Duration = Duration::from_secs(35);
@@ -45,6 +46,7 @@ pub(crate) struct PoolView {
     /// distance.
     pub(crate) datacenters: Vec<String>,
     pub(crate) identity: Identity,
+    pub(crate) trust: Arc<Trust>,
 }
 
 impl PoolView {

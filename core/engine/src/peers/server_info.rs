@@ -1,5 +1,6 @@
 //! Parses the gossip tags that describe the servers of a datacenter.
 
+use std::fmt;
 use std::net::SocketAddr;
 
 use uuid::Uuid;
@@ -22,6 +23,59 @@ pub(crate) const RECONNECT_TIMEOUT_TAG: &str = "rc_tm";
 
 /// The name of the tag that holds a server's soft memory limit in bytes.
 pub(crate) const SOFT_MEMORY_TAG: &str = "lictor_soft";
+
+/// The name of the tag that holds a server's [`NameReport`].
+pub(crate) const SERVER_NAME_TAG: &str = "lictor_tls";
+
+/// A server's report on the name `server.<datacenter>.<domain>` in its certificate. The tag has a letter for the state,
+/// followed by the checksum in hexadecimal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NameReport {
+    pub(crate) state: NameState,
+    /// The checksum of the domain. Agents may have different domains, and then expect different names.
+    pub(crate) domain: u32,
+}
+
+/// The state of the name in a server's certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NameState {
+    /// The certificate lacks the name.
+    Missing,
+    /// The certificate has the name.
+    Present,
+    /// The certificate has the name, and the datacenter has decided to verify it.
+    Verified,
+}
+
+impl NameReport {
+    /// Returns the report that a member advertises.
+    pub(crate) fn from_member(member: &Member) -> Option<Self> {
+        let (letter, domain) = member.tags.get(SERVER_NAME_TAG)?.split_at_checked(1)?;
+        let state = match letter {
+            "m" => NameState::Missing,
+            "p" => NameState::Present,
+            "v" => NameState::Verified,
+            _ => return None,
+        };
+        Some(Self { state, domain: u32::from_str_radix(domain, 16).ok()? })
+    }
+
+    /// Returns whether the server with this report refuses the server with the report `other`.
+    pub(crate) fn refuses(self, other: Self) -> bool {
+        self.state == NameState::Verified && other == Self { state: NameState::Missing, ..self }
+    }
+}
+
+impl fmt::Display for NameReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let letter = match self.state {
+            NameState::Missing => 'm',
+            NameState::Present => 'p',
+            NameState::Verified => 'v',
+        };
+        write!(f, "{letter}{:x}", self.domain)
+    }
+}
 
 /// A server, as described by its gossip tags. [`Config::identity`](crate::config::Config::identity) writes these tags.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -80,6 +80,9 @@ pub enum Malformed {
     /// The sender's newest protocol version is below the floor.
     #[error("the sender supports only protocol version {0}. {REMEDY}")]
     TooOld(Protocol),
+    /// The agent does not accept the sender as a peer.
+    #[error("{0}")]
+    Stranger(crate::trust::Rejection),
 }
 
 /// Returns the tag of a datacenter. Agents use the tag to detect messages from other clusters.
@@ -93,7 +96,7 @@ pub fn cluster_tag(datacenter: &str) -> u32 {
 /// A reply is downgraded to the receiver's version if the downgrade only omits fields. Any other message keeps the
 /// version that it needs, so an older receiver rejects the message instead of misinterpreting it.
 #[must_use]
-pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
+pub fn encode_packet(Packet { envelope, header, .. }: &Packet) -> Bytes {
     let Some(header) = header else { return encode_envelope(envelope) };
     // The envelope follows the chunk, and would otherwise double the buffer.
     let chunk_bytes = if let Some(Signal::Chunk(chunk)) = &header.signal { chunk.bytes.len() } else { 0 };
@@ -206,5 +209,5 @@ pub fn decode_content(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Conten
     let envelope: Envelope = layout::read(&body[used..], version).map_err(|_| Malformed::Body)?;
     // The checksum does not cover this byte. If damage lowered it, the reply would silently omit the newer fields.
     let knows = Protocol(header[7].into()).max(if of_packet.is_some() { version } else { Protocol::BASE });
-    Ok(Content::Packet(Packet { envelope: Envelope { knows, ..envelope }, header: of_packet }))
+    Ok(Content::Packet(Packet { envelope: Envelope { knows, ..envelope }, header: of_packet, source: None }))
 }

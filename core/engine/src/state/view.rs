@@ -88,6 +88,12 @@ impl View {
         self.statistics.quota
     }
 
+    /// Returns the rules for the agent's peers. The driver checks the source of each new connection against them.
+    #[must_use]
+    pub fn trust(&self) -> &crate::trust::Trust {
+        &self.pool_view.trust
+    }
+
     /// Returns the tokens whose rules name unknown resources. Such rules are ignored. Also returns the index of the
     /// last change to any token.
     pub fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {

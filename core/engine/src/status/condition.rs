@@ -64,6 +64,7 @@ macro_rules! kinds {
     };
 }
 
+// Releases 0.5 to 0.7 gossip the letter `x` for a kind that no longer exists. Do not reuse it.
 kinds! {
     /// The agent has recently refused an agent of another cluster.
     OtherCluster = 'f', "other-cluster", "Another cluster";
@@ -77,6 +78,8 @@ kinds! {
     CertificateRefused = 'r', "certificate-refused", "Refused certificate";
     /// The agent refuses a peer's certificate.
     PeerRefused = 'p', "peer-certificate-refused", "Refused peer";
+    /// A server's certificate lacks the name that its datacenter verifies. A digit has no uppercase, so this never fails.
+    ServerName = '9', "server-name", "Server name";
     /// No server has answered the last `auto_encrypt` request with a certificate.
     AutoEncrypt = 'e', "auto-encrypt", "Automatic certificate";
     /// The ACL replica does not follow the primary datacenter.
@@ -99,8 +102,6 @@ kinds! {
     Quota = 'q', "storage-quota", "Storage quota";
     /// The stored data exceeds the default quota, which is not enforced because the data predates it.
     QuotaSuspended = 'w', "storage-quota-suspended", "Suspended storage quota";
-    /// Every user of the agent's machine may register script checks, although no setting allows that.
-    OpenScripts = 'x', "open-scripts", "Script checks";
     /// A server has less memory than a quorum of the servers, and too little for the stored data.
     SmallServer = 'm', "small-server", "Small server";
     /// No other server answers a server's gossip, so the leader may be unable to fail dead nodes.
@@ -115,6 +116,8 @@ kinds! {
     OldAgent = 'v', "old-agent", "Old agent";
     /// A remote datacenter has a live server whose newest protocol is below the floor.
     OldDatacenter = 'y', "old-datacenter", "Old datacenter";
+    /// A server has a gossip key or a certificate, but still accepts peers without one.
+    Unenforced = 'z', "unauthenticated-peers", "Unauthenticated peers";
 }
 
 /// A current problem of one agent. The most important conditions sort first.
@@ -125,7 +128,7 @@ pub struct Condition {
     pub level: Level,
     /// The type.
     pub kind: Kind,
-    /// A certificate's expiry in Unix seconds, a datacenter's or node's name, a quota in bytes, addresses that are
+    /// A certificate's expiry in Unix seconds, the name of a datacenter, node or setting, a quota in bytes, addresses that are
     /// separated by spaces, or an empty string.
     pub(crate) detail: String,
 }

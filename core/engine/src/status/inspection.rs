@@ -57,8 +57,6 @@ pub struct Inspection {
     pub is_audit_rotation_failing: bool,
     /// The number of audit records that were dropped since the start.
     pub lost_audit_records: u64,
-    /// Whether every user of the machine may register script checks, although no setting allows that.
-    pub has_open_scripts: bool,
 }
 
 impl Inspection {
@@ -81,7 +79,6 @@ impl Inspection {
             (self.is_audit_failing, Level::Failing, Kind::Audit),
             (self.is_audit_rotation_failing, Level::Warning, Kind::AuditRotation),
             (self.lost_audit_records > 0, Level::Warning, Kind::AuditLoss),
-            (self.has_open_scripts, Level::Warning, Kind::OpenScripts),
         ];
         let others = others.into_iter().filter(|(holds, ..)| *holds);
         expiring.chain(others.map(|(_, level, kind)| Condition::new(level, kind))).collect()

@@ -39,7 +39,7 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
     Some(match warnings.iter().find(|warning| warning.level == Level::Failing)?.kind {
         Kind::OtherCluster => "Agents of another cluster were refused.",
         Kind::CertificateExpiry | Kind::HttpsExpiry | Kind::CaExpiry => "A certificate must be replaced now.",
-        Kind::CertificateRefused | Kind::PeerRefused => "A certificate is refused.",
+        Kind::CertificateRefused | Kind::PeerRefused | Kind::ServerName => "A certificate is refused.",
         Kind::AutoEncrypt => "A client agent has no certificate.",
         Kind::Replication => "ACL replication is failing.",
         Kind::Backup | Kind::BackupOverdue => "Scheduled snapshots are not being saved.",
@@ -53,7 +53,7 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::ServerPort => "A server port is blocked.",
         Kind::SmallServer => "A server has too little memory.",
         Kind::OldAgent | Kind::OldDatacenter => "An agent is too old for this release.",
-        Kind::OpenScripts => "Every local user can run commands as an agent.",
+        Kind::Unenforced => "Unauthenticated hosts can join.",
     })
 }
 
@@ -237,6 +237,14 @@ impl Condition {
                 format!("The TLS certificate of {who} is refused by a peer. Check its CA, its names and the clocks.")
             }
             Kind::PeerRefused => format!("A peer's TLS certificate is refused by {who}. The log there names the peer."),
+            Kind::ServerName => {
+                let name = if self.detail.is_empty() { "of servers" } else { &self.detail };
+                format!(
+                    "Other agents do not accept {who} as a server, because its TLS certificate lacks the name {name}. \
+                     Install a certificate from `lictor tls cert create -server`, or set verify_server_hostname to \
+                     false on all agents."
+                )
+            }
             Kind::AutoEncrypt => format!("No server issues a certificate to {who}. The log there gives the reason."),
             Kind::Replication if self.level == Level::Warning => format!(
                 "The replication token is missing on {who}. Set acl.tokens.replication there, or requests can be \
@@ -311,17 +319,20 @@ impl Condition {
                  failed. {REMEDY}.",
                 Protocol::FLOOR
             ),
+            Kind::Unenforced => {
+                let setting =
+                    if self.detail.is_empty() { "encrypt_verify_incoming or verify_incoming" } else { &self.detail };
+                format!(
+                    "Unauthenticated hosts can still join {who}, also as servers. Finish enabling the gossip key or TLS \
+                     on all agents, and set {setting} to true."
+                )
+            }
             Kind::OldDatacenter => {
                 let name = if self.detail.is_empty() { "another datacenter" } else { &self.detail };
                 format!(
                     "A server of {name} is too old for {who}. `lictor members -wan -versions` names that server. {REMEDY}."
                 )
             }
-            Kind::OpenScripts => format!(
-                "Every local user can run commands as {who} by registering a script check. Set \
-                 enable_local_script_checks to true to allow scripts only in files, or enable_script_checks to true to \
-                 accept the risk."
-            ),
         }
     }
 

@@ -32,6 +32,16 @@ const JOB_KEYS: &[u8] = b"/v1/kv/_rexec/";
 
 const KEYS: &[u8] = b"/v1/kv/";
 
+/// Paths of Consul that Lictor serves only in part, or not at all. A configuration that blocks them has no mistake.
+#[rustfmt::skip]
+const CONSUL_PATHS: &[&str] = &[
+    "/api/", "/debug/", "/v1/acl/oidc/", "/v1/agent/host", "/v1/agent/metrics/stream", "/v1/agent/version",
+    "/v1/catalog/connect/", "/v1/catalog/gateway-services/", "/v1/exported-services", "/v1/health/connect/",
+    "/v1/health/ingress/", "/v1/internal/", "/v1/namespace/", "/v1/namespaces", "/v1/operator/area/",
+    "/v1/operator/license", "/v1/operator/segment", "/v1/operator/usage", "/v1/operator/utilization", "/v1/partition/",
+    "/v1/partitions",
+];
+
 /// The blocked endpoints, and the addresses that may write. The default restricts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restrictions {
@@ -86,15 +96,18 @@ impl Restrictions {
         self.blocked.iter().any(|prefix| starts_with(path, prefix, is_key))
     }
 
-    /// Returns a warning if a valid entry of `block_endpoints` does not block what it appears to block. `routes` lists
-    /// the paths of all routes, relative to `/v1/`.
-    #[must_use]
-    pub fn warning(entry: &str, routes: impl Iterator<Item = &'static str>) -> Option<String> {
-        let pattern = path::decode(entry)?;
+    /// Checks that an entry that [`new`](Self::new) accepts blocks what it appears to block. `routes` lists the paths of
+    /// all routes, relative to `/v1/`.
+    ///
+    /// # Errors
+    /// Returns a message for the operator if the entry misses its target.
+    pub fn check_entry(entry: &str, routes: impl Iterator<Item = &'static str>) -> Result<(), String> {
+        let pattern = path::decode(entry).unwrap_or_default();
         let overlaps = |route: &[u8], is_exact| {
             starts_with(route, &pattern, is_exact) || route.ends_with(b"/") && starts_with(&pattern, route, is_exact)
         };
-        let mut routes = routes.map(|path| format!("/v1/{path}")).chain(["/ui/".to_owned()]);
+        let others = CONSUL_PATHS.iter().chain(&["/ui/"]).map(|path| (*path).to_owned());
+        let mut routes = routes.map(|path| format!("/v1/{path}")).chain(others);
         let problem = if entry.contains(['?', '#']) {
             "does not block a query string or a fragment, because only the path is compared: remove that part, or \
              write %3F or %23 for a literal character"
@@ -103,9 +116,9 @@ impl Restrictions {
         } else if !routes.any(|route| overlaps(route.as_bytes(), false)) {
             "blocks nothing, because no endpoint starts with it: use a prefix such as \"/v1/kv/\""
         } else {
-            return None;
+            return Ok(());
         };
-        Some(format!("http_config.block_endpoints: {entry:?} {problem}"))
+        Err(format!("http_config.block_endpoints: {entry:?} {problem}"))
     }
 
     /// Checks whether a request is allowed. `path` must be decoded and normalized. `client` is `None` on a Unix socket,

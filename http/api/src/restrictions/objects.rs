@@ -5,7 +5,7 @@ use lictor_core::api::acl::{Change, Query};
 use lictor_core::api::activity::{Event, Subject};
 use lictor_core::api::changes::Selection;
 use lictor_core::api::history::Scope;
-use lictor_core::api::txn::{KvOp, Verb};
+use lictor_core::api::txn::{KvOp, Op, Verb};
 use lictor_core::api::{
     Request, acl, agent, catalog, event, exec, health, history, kv, operator, prepared, session, status,
 };
@@ -28,8 +28,7 @@ impl Restrictions {
             // The UI's clock sends an empty transaction, which reads only the index.
             Request::Txn(txn) if txn.ops.is_empty() => self.blocks_name("", b""),
             Request::Txn(txn) => {
-                let blocks =
-                    |op: &KvOp| self.blocks_range("kv/", &op.key, matches!(op.verb, Verb::GetTree | Verb::DeleteTree));
+                let blocks = |op: &KvOp| self.blocks_operation(op);
                 self.blocks_name("txn", b"") || txn.ops.iter().any(|op| op.on_key().is_none_or(blocks))
             }
             Request::History(request) => self.blocks_history(request),
@@ -88,21 +87,23 @@ impl Restrictions {
         refuse_if(blocks_selection || self.blocks_key(keys.as_bytes()) || self.blocks_firing(&event))
     }
 
-    /// Checks a parsed API request whose URL is not blocked. Requests that Consul also has are judged by their URL
-    /// alone, as in Consul.
+    /// Checks a parsed API request whose URL is not blocked. No request may reach a blocked key. Consul's requests for
+    /// other objects are judged by their URL alone, as in Consul.
     pub(crate) fn check_objects(&self, request: &Request) -> Result<(), Refusal> {
-        if matches!(request, Request::Agent(agent::Request::UpdateService(_))) {
-            return refuse_if(self.blocks_name("agent/service/register", b""));
-        }
-        let is_extension = matches!(
-            request,
-            Request::History(_)
-                | Request::Changes(_)
-                | Request::Exec(_)
-                | Request::Kv(kv::Request::Page { .. })
-                | Request::Event(event::Request::Fire(_))
-        );
-        refuse_if(is_extension && self.blocks_request(request))
+        refuse_if(match request {
+            Request::Agent(agent::Request::UpdateService(_)) => self.blocks_name("agent/service/register", b""),
+            Request::Txn(txn) => txn.ops.iter().filter_map(Op::on_key).any(|op| self.blocks_operation(op)),
+            Request::Kv(_)
+            | Request::History(_)
+            | Request::Changes(_)
+            | Request::Exec(_)
+            | Request::Event(event::Request::Fire(_)) => self.blocks_request(request),
+            _ => false,
+        })
+    }
+
+    fn blocks_operation(&self, op: &KvOp) -> bool {
+        self.blocks_range("kv/", &op.key, matches!(op.verb, Verb::GetTree | Verb::DeleteTree))
     }
 
     fn blocks_kv(&self, request: &kv::Request) -> bool {

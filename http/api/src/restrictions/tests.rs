@@ -1,9 +1,11 @@
 //! Tests of the patterns, and of the paths that a request reaches.
 
+use bytes::Bytes;
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
 
 use super::*;
+use crate::{Api, Peer, Translation};
 
 fn parse(blocked: &[&str], writers: &[&str]) -> Result<Restrictions, String> {
     let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
@@ -48,6 +50,34 @@ fn only_listed_addresses_may_write() {
     let may_put = |ip: &str| restrictions.check(b"/v1/kv/a", true, ip.parse().ok()).is_ok();
     assert!(["10.9.9.9", "::ffff:10.0.0.1", "2001:db8::1", "a Unix socket"].into_iter().all(may_put));
     assert!(!["11.0.0.1", "127.0.0.1", "2001:db8::2"].into_iter().any(may_put));
+}
+
+#[test]
+fn transactions_and_snapshots_do_not_reach_a_blocked_key() {
+    let is_refused = |blocked: &str, has_acl: bool, (method, target): (&str, &str), body: String| {
+        let restrictions = Restrictions::new(&[blocked.to_owned()], &[]).unwrap();
+        let acl_datacenter = has_acl.then(|| "dc1".to_owned());
+        let request = http::Request::builder().method(method).uri(target).body(Bytes::from(body)).unwrap();
+        let api = Api::new(crate::Options { restrictions, acl_datacenter, ..crate::Options::new("dc1") });
+        matches!(api.translate(request, Peer::local()), Translation::Respond(it) if it.body() == BLOCKED.as_bytes())
+    };
+    for (verb, key, expected) in [
+        ("get", "app/secret", true),
+        ("set", "app/secret/a", true),
+        ("get-tree", "app/", true),
+        ("delete-tree", "a", true),
+        ("get", "app/", false),
+        ("get-tree", "app/public", false),
+    ] {
+        let node = r#"{"Node": {"Verb": "get", "Node": {"Node": "a"}}}"#;
+        let body = format!(r#"[{node}, {{"KV": {{"Verb": "{verb}", "Key": "{key}"}}}}]"#);
+        assert_eq!(is_refused("/v1/kv/app/secret", false, ("PUT", "/v1/txn"), body), expected, "{verb} {key}");
+    }
+    for method in ["GET", "PUT"] {
+        let refuses = |blocked, has_acl| is_refused(blocked, has_acl, (method, "/v1/snapshot"), String::new());
+        assert!(refuses("/v1/kv/app/secret", false) && refuses("/v1/kv", false));
+        assert!(!refuses("/v1/kv/app/secret", true) && !refuses("/v1/agent/", false));
+    }
 }
 
 #[test]

@@ -6,8 +6,6 @@ use crate::restrictions::{BLOCKED, Restrictions};
 /// The first path segments that Consul also has. Any other route must be blocked together with the keys.
 const CONSUL_ROUTES: &str = "acl agent catalog config connect coordinate discovery-chain event health kv operator \
                              peering peerings query session snapshot status txn";
-/// The parameters of `/v1/kv/` that Consul also has.
-const CONSUL_PARAMS: &str = "reads recurse keys separator raw dc flags cas acquire release";
 const SESSION: &str = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
 
 fn translate(blocked: &str, method: &str, target: &str) -> Translation {
@@ -40,7 +38,7 @@ fn target(route: &Route, params: &[&str]) -> String {
     )
 }
 
-/// Checks one request. Returns whether the request is valid and reaches keys in a way that Consul lacks.
+/// Checks one request. Returns whether the request is valid and reaches keys or uses a route that Consul lacks.
 fn check(route: &Route, method: &str, params: &[&str], is_consul_route: bool) -> bool {
     let target = target(route, params);
     let expect = |blocked: &str, expected: bool| {
@@ -54,8 +52,7 @@ fn check(route: &Route, method: &str, params: &[&str], is_consul_route: bool) ->
     };
     // Keys are byte strings, and other names are text.
     let names_key = call.contains("b\"app/") || call.contains("prefix: \"app/");
-    let has_consul_params = params.iter().all(|name| CONSUL_PARAMS.split(' ').any(|known| known == *name));
-    if is_consul_route && (has_consul_params || !names_key) {
+    if is_consul_route && !names_key {
         expect("/v1/kv/app/secret", false);
         return false;
     }
@@ -80,9 +77,9 @@ fn check(route: &Route, method: &str, params: &[&str], is_consul_route: bool) ->
 }
 
 #[test]
-fn no_route_or_parameter_beyond_consul_reaches_a_blocked_object() {
-    // The OpenAPI description contains no stored objects.
-    for route in routes::all().filter(|route| route.path != openapi::PATH) {
+fn no_route_or_parameter_reaches_a_blocked_object() {
+    // The OpenAPI description contains no stored objects, and `restrictions/tests.rs` covers snapshots.
+    for route in routes::all().filter(|route| route.path != openapi::PATH && route.path != "snapshot") {
         let lists_sizes = route.path == "operator/storage";
         let is_consul_route =
             !lists_sizes && CONSUL_ROUTES.split(' ').any(|first| route.path.split('/').next() == Some(first));
@@ -127,13 +124,13 @@ fn each_step_of_a_job_blocks_remote_execution() {
 }
 
 #[test]
-fn misleading_entries_cause_a_warning() {
-    let warning = |entry: &str| Restrictions::warning(entry, routes::all().map(Route::path));
+fn misleading_entries_are_refused() {
+    let check = |entry: &str| Restrictions::check_entry(entry, routes::all().map(Route::path));
     for entry in ["/V1/kv/", "/v1/KV/a", "/V1", "/kv/", "/v1/kv/?recurse", "/v1/snapshot/", "/v1/acls", "/v2"] {
-        assert!(warning(entry).is_some(), "{entry}");
+        assert!(check(entry).is_err(), "{entry}");
     }
-    let others = ["/", "/v1", "/ui", "/ui/dc1/kv", "/v1/kv/A%3F", "/V1/ACL"].map(str::to_owned);
+    let others = ["/", "/v1", "/ui", "/ui/dc1/kv", "/v1/kv/A%3F", "/V1/ACL", "/debug/pprof"].map(str::to_owned);
     for entry in routes::all().map(|route| format!("/v1/{}", route.path)).chain(others) {
-        assert_eq!(warning(&entry), None);
+        assert_eq!(check(&entry), Ok(()));
     }
 }

@@ -45,7 +45,8 @@ impl Site {
         let loaded = Authorities::load(&files).map_err(|error| error.to_string())?.unwrap();
         assert_eq!(loaded.roots.len(), loaded.certificates.len());
         let is_trusted = |ca: &usize| !has_untrusted(std::slice::from_ref(self.cas[*ca].der()), &loaded.roots);
-        Ok(((0..3).filter(is_trusted).collect(), loaded.ca_path.warning(&loaded.roots)))
+        let warning = loaded.flat_ca_path.as_ref().and_then(|ca_path| skipped_warning(ca_path, &loaded.roots));
+        Ok(((0..3).filter(is_trusted).collect(), warning))
     }
 
     /// Returns the numbers of the CAs that `ca_path` alone makes trusted. Panics if there is a warning.
@@ -88,7 +89,7 @@ fn certificate_at_the_top_level_hides_the_subdirectories() {
     let (trusted, warning) = site.load(None, "cas").unwrap();
     let warning = warning.unwrap();
     assert_eq!(trusted, [0]);
-    assert!(warning.differs_from_consul() && warning.to_string().contains("old/retired.pem"), "{warning}");
+    assert!(warning.to_string().contains("old/retired.pem"), "{warning}");
     assert!(nested_ca_files(&site.path("cas")).is_empty());
 }
 
@@ -117,32 +118,27 @@ fn only_the_current_content_of_a_kubernetes_volume_counts() {
 }
 
 #[test]
-fn beside_ca_file_only_a_usable_top_level_is_added() {
+fn ca_path_is_ignored_beside_ca_file() {
     let site = Site::new();
-    let ignored = |ca_path: &str| {
-        let (trusted, warning) = site.load(Some("own.pem"), ca_path).unwrap();
-        let warning = warning.unwrap();
-        assert_eq!((trusted, warning.differs_from_consul()), (vec![0], false), "{ca_path}: {warning}");
-        warning
+    let adds = |ca_path: &str| {
+        assert!(matches!(site.load(Some("own.pem"), ca_path), Ok((trusted, None)) if trusted == [0]), "{ca_path}");
+        adds_to_ca_file(&site.path(ca_path), &site.path("own.pem"))
     };
     site.put("cas/nested/2.pem", 2);
     for ca_path in ["absent", "cas", "cas/nested/2.pem"] {
-        assert!(matches!(ignored(ca_path), CaPathWarning::Unused(_)), "{ca_path}");
+        assert!(!adds(ca_path), "{ca_path}");
     }
 
     site.put("cas/0.pem", 0);
-    assert!(matches!(site.load(Some("own.pem"), "cas"), Ok((trusted, None)) if trusted == [0]));
+    assert!(!adds("cas"));
 
     site.put("cas/1.pem", 1);
-    let (trusted, warning) = site.load(Some("own.pem"), "cas").unwrap();
-    let warning = warning.unwrap();
-    assert_eq!(trusted, [0, 1]);
-    assert!(warning.differs_from_consul() && warning.to_string().contains("cas/1.pem"), "{warning}");
+    assert!(adds("cas"));
     assert!(site.load(Some("absent.pem"), "cas").unwrap_err().contains("absent.pem: no such file"));
 
     for text in [CORRUPT, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
         site.write("cas/z.pem", text);
-        assert!(matches!(ignored("cas"), CaPathWarning::Damaged { .. }), "{text}");
+        assert!(!adds("cas"), "{text}");
     }
 }
 

@@ -163,8 +163,6 @@ pub(super) fn tags(rng: &mut Rng) -> CheckOutcome {
         }
         let is_valid = (1..=if wan.is_some() { 124 } else { 128 }).contains(&name.len());
         same!("config/name", config.check().is_ok(), is_valid, "whether a name of {} bytes is valid", name.len());
-        let guards = has_acl && acl.enforced.version_8 && acl.by_default == DefaultPolicy::Deny;
-        same!("config/guards-checks", acl.guards_checks(), guards, "whether {acl:?} guards checks");
     }
     Ok(())
 }

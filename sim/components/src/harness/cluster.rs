@@ -164,8 +164,6 @@ pub(crate) struct Cluster {
     pub(crate) is_full: bool,
     /// The state files of the host [`US`]. A restart keeps these files, but not the log.
     pub(crate) files: BTreeMap<String, Vec<u8>>,
-    /// The host whose state files go to `files` instead of those of [`US`].
-    pub(crate) files_host: Option<usize>,
     /// The commands that an earlier release has committed. If there are any, each server starts with a log of them.
     pub(crate) old_log: Vec<Command>,
     /// The keys with which the host [`US`] authenticates connections.
@@ -226,7 +224,7 @@ impl Cluster {
         let kept = self
             .files
             .iter()
-            .filter(|(name, _)| self.keeps_files_of(host) && (name.starts_with("agent/") || name.starts_with("serf/")));
+            .filter(|(name, _)| host == US && (name.starts_with("agent/") || name.starts_with("serf/")));
         let files = kept.map(|(name, bytes)| (name.clone(), bytes.clone().into())).collect();
         let mut recovered = Recovered { files, ..Recovered::default() };
         if let Some(members) = config.bootstrap.clone().filter(|_| config.server && !self.old_log.is_empty()) {
@@ -241,10 +239,6 @@ impl Cluster {
         self.agents.insert(host, Agent::start(config, rng.u64(), recovered, self.now));
         self.raft_packets.remove(&host);
         self.enqueue(host, Input::Timeout);
-    }
-
-    fn keeps_files_of(&self, host: usize) -> bool {
-        host == self.files_host.unwrap_or(US)
     }
 
     /// Starts the agents, and waits until they have formed a cluster.
@@ -502,7 +496,7 @@ impl Cluster {
                 self.finish(host, Input::Persisted(write.seq));
             }
             Output::Job(job) => {
-                if self.keeps_files_of(host) && !self.is_full {
+                if host == US && !self.is_full {
                     super::apply(&mut self.files, &job.ops);
                 }
                 let outcome = if self.is_full { JobOutcome::NoRoom } else { JobOutcome::Done };

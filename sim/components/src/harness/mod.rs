@@ -39,9 +39,11 @@ pub(crate) fn host_at(address: SocketAddr) -> usize {
     usize::from(u16::from_be_bytes([high, low])).wrapping_sub(1)
 }
 
-/// Returns a host's default configuration.
+/// Returns a host's default configuration. It lists the hosts' network, so that servers admit each other under default deny.
 pub(crate) fn config(host: usize) -> Config {
-    Config::new(peer(host), format!("n{}", host + 1), address(host))
+    let mut config = Config::new(peer(host), format!("n{}", host + 1), address(host));
+    config.networks.lan = vec!["10.0.0.0/8".parse().expect("the network should be valid")];
+    config
 }
 
 /// Applies file operations to files in memory.

@@ -46,6 +46,7 @@ pub(crate) fn voters(servers: &[usize]) -> Configuration {
 /// Returns the configuration of a server without a cluster. The server does not probe or exchange state on its own.
 pub(crate) fn server(number: usize) -> Config {
     let mut config = Config::new(peer(number), format!("n{number}"), SocketAddr::new(ip(number), 8300));
+    config.networks = super::config(number).networks;
     config.raft = raft::Options::with_multiplier(5);
     config.gossip.options = pool::quiet();
     config.gossip.send_coordinates = false;

@@ -1,12 +1,9 @@
 //! Checks an agent's replies to requests about its own services and checks, under each style of ACL enforcement.
 
-use std::collections::BTreeMap;
-
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::api::agent::{CheckDefinition, LaterKinds, Request, ServiceDefinition};
 use lictor_core::api::{Call, Error, Reply, Response};
-use lictor_core::config::{ApiScripts, Config, DefaultPolicy};
-use lictor_core::registrations::Registrations;
+use lictor_core::config::{DefaultPolicy, ScriptChecks};
 use lictor_core::rng::Rng;
 
 use crate::harness::cluster::{Cluster, Shape, millis};
@@ -22,7 +19,7 @@ fn start(rng: &mut Rng, version_8: bool, refuses_openly: bool) -> Result<Cluster
         let acl = &mut config.acl;
         (acl.datacenter, acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
         (acl.by_default, acl.enforced.version_8, acl.refuses_openly) = (DefaultPolicy::Deny, version_8, refuses_openly);
-        (config.local.script_checks, config.local.api_scripts) = (true, ApiScripts::Allowed);
+        config.local.script_checks = ScriptChecks::All;
     })?;
     let [id, kind, rules] = [WEB, "client", r#"service "web" { policy = "write" }"#].map(str::to_owned);
     cluster.must(0, acl::Request::Set(NewToken { id, kind, rules, ..NewToken::default() }))?;
@@ -100,32 +97,36 @@ pub(super) fn limited_token(rng: &mut Rng) -> CheckOutcome {
         let blocked = cluster.send(0, read(service.content_hash()));
         require!(cluster.take(blocked).is_none(), RULE, "a read with the current hash did not block");
     }
-    check_script_after_restart(rng, cluster)
+    check_scripts_without_agent_rules(rng)
 }
 
-/// Checks that a restart with stricter settings allows a script check only if its token had `agent:write`.
-fn check_script_after_restart(rng: &mut Rng, mut cluster: Cluster) -> CheckOutcome {
-    let (id, args, token) = ("script".to_owned(), vec!["true".to_owned()], *rng.pick(&[WEB, "root"]));
-    let script = CheckDefinition { name: id.clone(), id, args, interval: millis(1_000) * 60, ..Default::default() };
-    let requests = match rng.one_in(2) {
-        true => vec![Request::RegisterService(service("web2", "web", vec![script]))],
-        false => vec![
-            Request::RegisterService(service("web2", "web", Vec::new())),
-            Request::RegisterCheck(Box::new(CheckDefinition { service_id: "web2".to_owned(), ..script })),
-        ],
-    };
-    cluster.files_host = Some(0);
-    for request in requests {
-        same!(RULE, cluster.call(0, with_token(token, request))?, DONE, "the registration of a script by {token}");
-    }
+/// Checks that default deny guards a new script although the rules for agents are not enforced.
+fn check_scripts_without_agent_rules(rng: &mut Rng) -> CheckOutcome {
+    let refuses_openly = rng.one_in(2);
+    let mut cluster = start(rng, false, refuses_openly)?;
+    cluster.must(0, Request::RegisterService(service("web2", "web", Vec::new())))?;
+    let mut registered = None;
+    for _ in 0..8 {
+        let (token, owner) = (*rng.pick(&["", "", WEB, "root"]), *rng.pick(&["", "web2", "web2"]));
+        let command = *rng.pick(&["true", "false", ""]);
+        let mut check = ttl_check("script", "");
+        owner.clone_into(&mut check.service_id);
+        if !command.is_empty() {
+            command.clone_into(&mut check.script);
+            check.interval = std::mem::take(&mut check.ttl);
+        }
+        let request = match owner {
+            "web2" if rng.one_in(2) => Request::RegisterService(service("web2", "web", vec![check])),
+            _ => Request::RegisterCheck(Box::new(check)),
+        };
 
-    let files: BTreeMap<_, _> = cluster.files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect();
-    let mut config = Config::clone(cluster.agents[0].view().config());
-    for (policy, is_allowed) in [(ApiScripts::Allowed, true), (ApiScripts::NeedAgentWrite, token != WEB)] {
-        config.local.api_scripts = policy;
-        let restored = Registrations::new(&config, &files, Rng::seeded(0), cluster.now);
-        let is_stopped = restored.check("script").map(|check| check.output.contains("enable_script_checks"));
-        same!(RULE, is_stopped, Some(!is_allowed), "whether {policy:?} stops the script of {token}");
+        let adds_script = !command.is_empty() && registered != Some((owner, command));
+        let is_allowed = !adds_script || token == "root" || token == WEB && !owner.is_empty();
+        let is_done = cluster.call(0, with_token(token, request))? == DONE;
+        same!(RULE, is_done, is_allowed, "whether {token:?} may register {command:?} for {owner:?}");
+        if is_done {
+            registered = Some((owner, command));
+        }
     }
     Ok(())
 }

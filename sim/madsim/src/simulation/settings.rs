@@ -133,6 +133,7 @@ fn features(driver: &Driver, agent: &Agent) -> Value {
     let mut settings = json!({ "retry_interval": "1s", "ui_config": { "enabled": true } });
     for (is_enabled, more) in [
         (driver.acl, json!({ "acl": { "default_policy": "deny" } })),
+        (driver.acl && !driver.gossip_key && !driver.tls, json!({ "serf_lan_allowed_cidrs": ["10.0.0.0/24"] })),
         (driver.gossip_key, json!({ "encrypt": layout::GOSSIP_KEY })),
         (driver.tls || driver.https, json!({ "tls": { "defaults": certificates } })),
         (driver.tls, json!({ "tls": { "internal_rpc": verification } })),

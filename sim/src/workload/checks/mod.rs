@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Error, Reply};
 use lictor_core::check_run::CheckKind;
-use lictor_core::config::{ApiScripts, Config};
+use lictor_core::config::{Config, ScriptChecks};
 use lictor_core::error::Busy;
 use lictor_core::id::CheckRunId;
 use lictor_core::io::{CheckResult, Input, Notice};
@@ -99,6 +99,8 @@ struct Settings {
 #[serde(rename_all = "snake_case")]
 enum Scripts {
     All,
+    /// Neither setting is given.
+    Unset,
     FromFiles,
     None,
 }
@@ -111,7 +113,7 @@ impl Settings {
             parallel_runs: *rng.pick(&[1, 2, 128, 128]),
             reap_ms: *rng.pick(&[500, 2_000, 5_000]),
             output_ms: *rng.pick(&[0, 3_000, 20_000]),
-            scripts: *rng.pick(&[Scripts::All, Scripts::All, Scripts::FromFiles, Scripts::None]),
+            scripts: *rng.pick(&[Scripts::All, Scripts::All, Scripts::Unset, Scripts::FromFiles, Scripts::None]),
             most_checks: *rng.pick(&[None, None, Some(2), Some(5)]),
             dense_host: Some(rng.below(60) as usize),
             default_timeout_ms: *rng.pick(&[None, None, Some(2_000), Some(10_000)]),
@@ -288,9 +290,12 @@ impl Workload for Checks {
         local.reap_interval = Duration::from_millis(self.settings.reap_ms);
         local.min_deregister_after = local.reap_interval;
         local.output_interval = Duration::from_millis(self.settings.output_ms);
-        local.script_checks = self.settings.scripts != Scripts::None;
-        local.api_scripts =
-            if self.settings.scripts == Scripts::FromFiles { ApiScripts::Refused } else { ApiScripts::Allowed };
+        local.script_checks = match self.settings.scripts {
+            Scripts::All => ScriptChecks::All,
+            Scripts::Unset => ScriptChecks::FilesAndStored,
+            Scripts::FromFiles => ScriptChecks::Files,
+            Scripts::None => ScriptChecks::Disabled,
+        };
     }
 
     fn prepare(&mut self, world: &mut World) -> CheckOutcome {

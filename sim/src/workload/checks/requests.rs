@@ -3,7 +3,7 @@
 use lictor_core::api::agent::{CheckDefinition, Definitions, Request, ServiceDefinition};
 use lictor_core::api::catalog::{ServiceDetails, Weights};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
-use lictor_core::config::{ApiScripts, Config};
+use lictor_core::config::{Config, ScriptChecks};
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -64,9 +64,8 @@ impl Requests<'_> {
     pub(super) fn draw(&mut self) -> Drawn {
         let drawn = self.request();
         let is_from_client = !matches!(drawn.request, Request::Redefine(_));
-        let local = &self.config.local;
-        let is_forbidden = !local.script_checks || is_from_client && local.api_scripts == ApiScripts::Refused;
-        if is_forbidden
+        let needed = if is_from_client { ScriptChecks::All } else { ScriptChecks::Files };
+        if self.config.local.script_checks < needed
             && drawn.changes.iter().filter_map(|(_, number)| *number).any(|number| Spec::of(number).is_script())
         {
             return Drawn { changes: Vec::new(), is_invalid: true, ..drawn };

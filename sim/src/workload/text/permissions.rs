@@ -189,8 +189,7 @@ impl Case {
             }
             3 => {
                 check = json!({"Name": self.fresh, "Args": ["true"], "Interval": "24h"});
-                let error = "which is required for a check that runs a program".to_owned();
-                if self.agent == Access::Write { Ok(()) } else { Err(error) }
+                Err("Scripts are disabled on this agent from remote calls".to_owned())
             }
             6 => {
                 check = json!({"Name": self.fresh, "AliasNode": self.node_name.to_uppercase()});

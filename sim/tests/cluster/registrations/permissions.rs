@@ -2,7 +2,7 @@
 
 use lictor_core::api::agent::{CheckDefinition, LaterKinds, Reloadable, Request, ServiceDefinition};
 use lictor_core::api::{Error, Reply, Response};
-use lictor_core::config::ApiScripts;
+use lictor_core::config::ScriptChecks;
 use lictor_core::io::Notice;
 use lictor_sim::Cluster;
 
@@ -159,13 +159,11 @@ fn alias_check_reads_only_data_that_its_token_may_read() {
 fn scripts_over_the_api_follow_the_settings() {
     let docker = CheckDefinition { docker_container_id: "c".into(), ..script() };
     let shell = CheckDefinition { script: "true".into(), args: Vec::new(), ..script() };
-    for (policy, allowed) in [
-        (ApiScripts::NeedAgentWrite, [false, true, true]),
-        (ApiScripts::Allowed, [true; 3]),
-        (ApiScripts::Refused, [false; 3]),
-    ] {
+    for (policy, allowed) in
+        [(ScriptChecks::FilesAndStored, [false; 3]), (ScriptChecks::All, [true; 3]), (ScriptChecks::Files, [false; 3])]
+    {
         let mut cluster = start_cluster(|config| {
-            config.local.api_scripts = policy;
+            config.local.script_checks = policy;
             config.local.definitions.checks.push(CheckDefinition { id: "file".into(), ..script() });
         });
         assert!(cluster.agent(ME).local().check("file").is_some());
@@ -179,51 +177,45 @@ fn scripts_over_the_api_follow_the_settings() {
 
 #[test]
 fn persisted_scripts_obey_stricter_settings_after_a_restart() {
-    let mut cluster = start_cluster(|config| config.local.api_scripts = ApiScripts::Allowed);
+    let mut cluster = start_cluster(|config| config.local.script_checks = ScriptChecks::All);
     for token in ["operator", "web"] {
         let [request, ..] =
             ways_to_register(&CheckDefinition { id: token.into(), args: vec![token.into()], ..script() });
         assert_eq!(cluster.ask_as(ME, token, request), DONE);
     }
-    for (policy, left) in [
-        (ApiScripts::NeedAgentWrite, &["operator"][..]),
-        (ApiScripts::Refused, &[]),
-        (ApiScripts::Allowed, &["operator", "web"]),
-    ] {
+    for policy in [ScriptChecks::FilesAndStored, ScriptChecks::Files, ScriptChecks::All] {
         cluster.power_off(ME);
         cluster.take_check_runs();
-        start_client(&mut cluster, |config| config.local.api_scripts = policy);
+        start_client(&mut cluster, |config| config.local.script_checks = policy);
         let runs = cluster.take_check_runs();
         for id in ["operator", "web"] {
             let check = cluster.agent(ME).local().check(id).unwrap();
             assert_eq!(check.status, "critical");
-            assert_eq!(format!("{runs:?}").contains(id), left.contains(&id), "{policy:?}");
+            assert_eq!(format!("{runs:?}").contains(id), policy == ScriptChecks::All, "{policy:?}");
         }
     }
 }
 
 #[test]
 fn registered_scripts_obey_a_reload() {
-    let mut cluster = start_cluster(|config| config.local.api_scripts = ApiScripts::Allowed);
+    let mut cluster = start_cluster(|config| config.local.script_checks = ScriptChecks::All);
     for token in ["operator", "web"] {
         let [request, ..] =
             ways_to_register(&CheckDefinition { id: token.into(), args: vec![token.into()], ..script() });
         assert_eq!(cluster.ask_as(ME, token, request), DONE);
     }
     let mut config = cluster.agent(ME).view().config().clone();
-    for (is_enabled, policy, expected) in [
-        (true, ApiScripts::NeedAgentWrite, [true, false]),
-        (true, ApiScripts::Refused, [false; 2]),
-        (true, ApiScripts::Allowed, [true; 2]),
-        (false, ApiScripts::Allowed, [false; 2]),
-    ] {
-        config.local.script_checks = is_enabled;
-        config.local.api_scripts = policy;
+    for policy in [ScriptChecks::FilesAndStored, ScriptChecks::Files, ScriptChecks::All, ScriptChecks::Disabled] {
+        config.local.script_checks = policy;
         assert_eq!(cluster.ask_as(ME, ROOT, Request::Reconfigure(Box::new(Reloadable::of(&config)))), DONE);
         cluster.take_check_runs();
         cluster.run(SECOND * 40);
         let runs = format!("{:?}", cluster.take_check_runs());
-        assert_eq!(["operator", "web"].map(|program| runs.contains(program)), expected, "{policy:?}");
+        assert_eq!(
+            ["operator", "web"].map(|program| runs.contains(program)),
+            [policy == ScriptChecks::All; 2],
+            "{policy:?}"
+        );
     }
     assert!(cluster.agent(ME).local().check("web").unwrap().output.contains("Scripts are disabled"));
 }

@@ -34,5 +34,6 @@ mod restores;
 mod revocation;
 mod scaling;
 mod sessions;
+mod trust;
 mod upgrade;
 mod verdicts;

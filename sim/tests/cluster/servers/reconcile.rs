@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::agent::{self, ServiceDefinition};
 use lictor_core::api::catalog::{self, Node, Registration};
-use lictor_core::config::{AllowedNetworks, Config};
+use lictor_core::config::Config;
 use lictor_core::gossip::{Member, Status};
 use lictor_core::io::ServerEvent;
 use lictor_core::rng::Rng;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{gossip_address, peer_id};
+use lictor_sim::cluster::peer_id;
 use lictor_tests::sweep;
 
 use crate::quiet::{client, expecting_server, three_servers};
@@ -120,9 +120,7 @@ fn with_needed_voter_that_has_left(seed: u64) -> (Cluster, [u64; 3]) {
     let mut cluster = three_servers(seed);
     let leader = cluster.run_until_leader();
     let [dead, needed] = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    let mut networks = AllowedNetworks::default();
-    networks.lan = vec![format!("{}/32", gossip_address(needed).ip()).parse().unwrap()];
-    cluster.restart_within(needed, networks);
+    cluster.drop_gossip(needed);
     cluster.run(SECOND * 5);
     cluster.power_off(dead);
     cluster.run(SECOND * 5);

@@ -14,6 +14,7 @@ mod outage;
 mod pool;
 mod recovery;
 mod replication;
+mod server_names;
 
 use lictor_core::api::agent::{Member, MemberStatus, Request};
 use lictor_core::api::{Response, catalog};

@@ -24,7 +24,7 @@ fn outside_agent_joins_neither_directly_nor_through_another_member() {
     cluster.restart_within(1, networks);
     let join = |host| Request::Join { addresses: vec![gossip_address(host).to_string()], wan: false };
     assert!(cluster.ask(4, join(1)).is_err());
-    assert!(cluster.ask(1, join(4)).unwrap_err().to_string().contains("outside the networks"));
+    assert!(cluster.ask(1, join(4)).unwrap_err().to_string().contains("not in serf_lan_allowed_cidrs"));
     assert_eq!(cluster.agent(4).gossip().members().count(), 1, "the outside agent learns nothing");
 
     for host in [1, 3, 4] {

@@ -6,7 +6,7 @@ use std::path::Path;
 use lictor_tests::{Agent, until};
 use serde_json::json;
 
-use super::{Authority, https_port, lictor, told};
+use super::{Authority, https_port, lictor};
 
 const CA: &str = "consul-agent-ca.pem";
 
@@ -32,29 +32,22 @@ fn succeeds(agent: &Agent, user: &Authority, variables: &[(&str, String)]) -> bo
 }
 
 #[test]
-fn ca_path_beside_ca_file_warns_and_survives_damage_but_not_deletion() {
+fn agent_and_commands_ignore_ca_path_beside_ca_file() {
     let (own, other) = (authority(), authority());
     copy_ca(&other, &own.path("cas/other.pem"));
     let https = json!({ "ca_path": own.text("cas"), "verify_incoming": true });
-    let settings = json!({ "bind_addr": "127.0.0.1", "ports": { "https": 0 }, "tls": { "https": https } });
-    let config = own.config("agent.json", "dc1-server-consul-0", &settings);
-    let agent = Agent::start(&["-dev", &config]);
+    let config = own.config("agent.json", "dc1-server-consul-0", &json!({ "tls": { "https": https } }));
+    let agent = Agent::start(&["-dev", "-https-port=0", &config]);
     let admits = |user| succeeds(&agent, user, &[("CONSUL_CACERT", own.text(CA))]);
-    let reload = || agent.ask("PUT", "/v1/agent/reload", b"");
+    assert!(admits(&own) && !admits(&other));
 
-    let warning = format!("ca_path {} adds CAs that are not in ca_file", own.text("cas"));
-    until(&warning, || agent.output().contains(&warning).then_some(()));
-    let validated = lictor("", &["validate", &own.text("agent.json")]).output().unwrap();
-    assert!(validated.status.success() && told(&validated).contains(&warning), "{validated:?}");
-    assert!(admits(&own) && admits(&other));
+    copy_ca(&own, &other.path("cas/own.pem"));
+    let ca_path = ("CONSUL_CAPATH", other.text("cas"));
+    assert!(succeeds(&agent, &own, std::slice::from_ref(&ca_path)));
+    assert!(!succeeds(&agent, &own, &[("CONSUL_CACERT", other.text(CA)), ca_path]));
 
     fs::write(own.path("cas/cut.pem"), "-----BEGIN CERTIFICATE-----\n").unwrap();
-    assert!(reload().text().contains("cut.pem: the file is incomplete"));
-    assert!(admits(&other));
-
-    fs::remove_dir_all(own.path("cas")).unwrap();
-    assert_eq!(reload().status, 200);
-    until("the warning", || agent.output().contains("ca_path is ignored").then_some(()));
+    assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
     assert!(admits(&own) && !admits(&other));
 }
 
@@ -62,9 +55,8 @@ fn ca_path_beside_ca_file_warns_and_survives_damage_but_not_deletion() {
 fn agent_and_commands_accept_files_and_subdirectories_as_ca_path() {
     let (own, other) = (authority(), authority());
     copy_ca(&own, &own.path("cas/root/own.pem"));
-    let settings =
-        json!({ "ca_file": "", "ca_path": own.text("cas"), "ports": { "https": 0 }, "verify_incoming": true });
-    let agent = Agent::start(&["-dev", &own.config("agent.json", "dc1-server-consul-0", &settings)]);
+    let settings = json!({ "ca_file": "", "ca_path": own.text("cas"), "verify_incoming": true });
+    let agent = Agent::start(&["-dev", "-https-port=0", &own.config("agent.json", "dc1-server-consul-0", &settings)]);
 
     for ca_path in [CA, "cas"] {
         let ca_path = ("CONSUL_CAPATH", own.text(ca_path));

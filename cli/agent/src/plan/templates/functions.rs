@@ -6,7 +6,9 @@ use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::run::Value;
-use crate::plan::interfaces::{InterfaceAddress, is_private};
+use lictor_core::gossip::is_private;
+
+use crate::plan::interfaces::InterfaceAddress;
 use crate::support::regexp;
 
 /// The local network interfaces, as one template sees them.

@@ -32,7 +32,7 @@ use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
 use crate::peers::floor::is_too_old;
 use crate::peers::link::Author;
 use crate::peers::pool_view::UNSEEN_GRACE;
-use crate::peers::server_info::{ROLE, ServerInfo, protocol_of};
+use crate::peers::server_info::{NameReport, ROLE, ServerInfo, protocol_of};
 use crate::protocol::{Protocol, REMEDY};
 use crate::raft::{Change, Server};
 use crate::services::registrations::SYNCING_TAG;
@@ -79,6 +79,8 @@ pub(super) enum Correction {
     Change(String, Change),
     /// Report once that the named server cannot be added, because both it and another server are in bootstrap mode.
     SecondBootstrap(String),
+    /// Report once that the named server cannot be added, because its certificate lacks the servers' name.
+    Unnamed(String),
     /// Report that the agent of the named node is not in the pool, before the node is deregistered.
     Missing(String),
     /// Report, once, that a server cannot be added because it does not support the active protocol version.
@@ -88,6 +90,13 @@ pub(super) enum Correction {
         /// The newest version that the server supports.
         knows: Protocol,
     },
+}
+
+impl Correction {
+    /// Returns whether this correction only reports a server that cannot be added.
+    const fn is_refusal(&self) -> bool {
+        matches!(self, Self::SecondBootstrap(_) | Self::Unnamed(_) | Self::TooOld { .. })
+    }
 }
 
 /// The state of reconciliation.
@@ -274,9 +283,7 @@ impl Reconcile {
             }
             let command = command.filter(|wanted| self.tried.get(&name) != Some(wanted));
             let change = self.change(&name, cx).filter(|_| !self.refused.contains(&name));
-            if !matches!(change, Some(Correction::SecondBootstrap(_) | Correction::TooOld { .. }))
-                && !self.refused.contains(&name)
-            {
+            if !change.as_ref().is_some_and(Correction::is_refusal) && !self.refused.contains(&name) {
                 self.reported.remove(&name);
             }
             if command.is_none() && change.is_none() {
@@ -303,7 +310,7 @@ impl Reconcile {
                     changes = true;
                     corrections.push(change);
                 }
-                Some(refusal @ (Correction::SecondBootstrap(_) | Correction::TooOld { .. })) => {
+                Some(refusal) if refusal.is_refusal() => {
                     self.refused.insert(name.clone());
                     if self.reported.insert(name) {
                         corrections.push(refusal);
@@ -460,6 +467,7 @@ impl Reconcile {
                 Some(Correction::TooOld { name: name.to_owned(), knows: protocol })
             }
             Status::Alive => match members.address(id) {
+                None if lacks_verified_name(member, gossip) => Some(Correction::Unnamed(name.to_owned())),
                 None if bootstrap && servers(cx).any(|other| other.bootstrap && other.id != id) => {
                     Some(Correction::SecondBootstrap(name.to_owned()))
                 }
@@ -510,6 +518,12 @@ fn may_need_change_later(member: &Member, cx: ReconcileContext<'_>) -> bool {
         Status::Alive => ServerInfo::of(member, &cx.config.datacenter).is_some_and(has_moved),
         Status::Left | Status::Failed => false,
     }
+}
+
+/// Returns whether a server reports that its certificate lacks the name that this leader verifies.
+fn lacks_verified_name(server: &Member, gossip: &Gossip) -> bool {
+    let own = gossip.member(gossip.name().as_str()).and_then(NameReport::from_member);
+    own.zip(NameReport::from_member(server)).is_some_and(|(own, other)| own.refuses(other))
 }
 
 /// Returns whether a server's log rules out its membership. A server from before a recovery decides that itself.

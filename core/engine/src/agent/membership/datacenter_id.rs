@@ -37,7 +37,7 @@ use crate::gossip::{Gossip, Identity, Tags};
 use crate::id::PeerId;
 use crate::identity::{Cluster, LOG_ID_TAG, SnapshotId};
 use crate::io::PoolEvent;
-use crate::peers::server_info::{MEMORY_TAG, RECONNECT_TIMEOUT_TAG, SOFT_MEMORY_TAG, ServerInfo};
+use crate::peers::server_info::{MEMORY_TAG, RECONNECT_TIMEOUT_TAG, SERVER_NAME_TAG, SOFT_MEMORY_TAG, ServerInfo};
 use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::services::registrations::SYNCING_TAG;
@@ -296,6 +296,10 @@ impl Membership {
                 add_tag_if_it_fits(&mut identity, tag, own.id.to_string());
             }
         }
+        let name_report = self.server_names.own_report(&cx.config);
+        if let Some(report) = name_report {
+            add_tag_if_it_fits(&mut identity, SERVER_NAME_TAG, report.to_string());
+        }
         if self.is_syncing {
             add_tag_if_it_fits(&mut identity, SYNCING_TAG, "1".to_owned());
         }
@@ -328,6 +332,9 @@ impl Membership {
             add_tag_if_it_fits(&mut identity, DATACENTER_ID_TAG, id.to_string());
             for (tag, value) in self.affiliation.tags.iter().filter(|(tag, _)| tag.starts_with(LOG_ID_TAG)) {
                 add_tag_if_it_fits(&mut identity, tag, value.clone());
+            }
+            if let Some(report) = name_report {
+                add_tag_if_it_fits(&mut identity, SERVER_NAME_TAG, report.to_string());
             }
             let _ = wan.gossip.set_tags(cx.now, identity.tags);
         }

@@ -20,10 +20,11 @@
 //! | `router.rs` | server selection for client agents |
 //! | `wan.rs` | the WAN pool, and the routes to remote servers |
 //! | `affiliation.rs` | the cluster that this agent belongs to, and refusals of other clusters |
-//! | `networks.rs` | the networks in which members may be |
+//! | `networks.rs` | the networks in which members may be, and whether servers may join |
 //! | `rivals.rs` | servers with the same datacenter ID but another log |
 //! | `datacenter_id.rs` | how servers agree on their datacenter's ID |
 //! | `datacenter_names.rs` | the binding of datacenter names to IDs |
+//! | `server_names.rs` | the decision to verify the name in the servers' certificates |
 //! | `events.rs` | notices about a pool |
 //! | `view.rs` | the read-only view of the pool, for statistics and autopilot |
 //! | `parsed_tags.rs` | the cache of the members' parsed tags |
@@ -48,6 +49,7 @@ mod rejoin;
 pub(super) mod removals;
 mod rivals;
 pub(super) mod router;
+mod server_names;
 mod succession;
 mod vacancies;
 mod view;
@@ -74,6 +76,7 @@ use persisted::PersistedPool;
 use rejoin::Rejoining;
 use removals::RemovalQueries;
 use router::ServerRouter;
+use server_names::ServerNames;
 use succession::Succession;
 use vacancies::Vacancies;
 use wan::Wan;
@@ -153,6 +156,7 @@ pub(super) struct Membership {
     /// The ID of this datacenter. Unused on a client agent.
     own_datacenter: OwnDatacenter,
     affiliation: Affiliation,
+    server_names: ServerNames,
     timers: Deadlines<Due>,
     joins: Joins,
     rejoining: Rejoining,
@@ -245,6 +249,7 @@ impl Membership {
             wan,
             own_datacenter: OwnDatacenter::default(),
             affiliation: Affiliation::default(),
+            server_names: ServerNames::default(),
             is_view_outdated: false,
             next_refresh: now,
             sent_coordinate: None,
@@ -262,6 +267,7 @@ impl Membership {
         let gossip = Instant::earlier(gossip, self.keyring.poll_timeout());
         let gossip = Instant::earlier(gossip, self.own_datacenter.poll_timeout());
         let gossip = Instant::earlier(gossip, self.affiliation.file.poll_timeout());
+        let gossip = Instant::earlier(gossip, self.server_names.file.poll_timeout());
         let joins = Instant::earlier(self.joins.poll_timeout(), self.wan.as_ref().and_then(Wan::poll_timeout));
         let servers = Instant::earlier(self.router.poll_timeout(), self.bootstrapper.poll_timeout());
         Instant::earlier(gossip, Instant::earlier(joins, servers))
@@ -448,6 +454,7 @@ impl Membership {
         self.persist_members_soon(now);
         self.own_datacenter.handle_changed_member();
         self.affiliation.is_due = true;
+        self.server_names.is_due = true;
         if let Some(wan) = &mut self.wan {
             wan.check_soon(now);
         }
@@ -510,6 +517,7 @@ impl Membership {
             self.handle_left_wan(cx, raft);
         }
         if let Some(gone) = gone {
+            self.server_names.is_due = true;
             self.update_tags(cx);
             cx.act(Action::RemoteServersLost(gone));
         }
@@ -648,10 +656,10 @@ impl Membership {
         ServerInfo::all(&self.gossip, &config.datacenter)
     }
 
-    /// Returns the servers of our datacenter that are alive and not leaving.
+    /// Returns the servers of our datacenter that are alive, not leaving, and not refused for their certificates.
     pub(super) fn alive_servers(&mut self, config: &Config) -> Vec<ServerInfo> {
         let mut servers = self.parsed_tags.servers(&self.gossip, &config.datacenter);
-        servers.retain(|server| server.status == Status::Alive);
+        servers.retain(|server| server.status == Status::Alive && !self.refuses_certificate(config, server));
         servers
     }
 
@@ -721,6 +729,7 @@ impl Membership {
         self.next_refresh = cx.now + REFRESH_INTERVAL;
         let view = PoolView {
             identity,
+            trust: Arc::clone(&self.view.trust),
             ..view::take(cx.now, &cx.config, &self.gossip, self.wan.as_ref(), &mut self.parsed_tags)
         };
         for (name, protocol) in &view.old_agents.live {

@@ -1,25 +1,65 @@
-//! Restricts both gossip pools to their allowed networks.
+//! Applies the [rules for peers](crate::trust) to both gossip pools.
+
+use std::sync::Arc;
 
 use super::Membership;
 use crate::agent::context::Context;
-use crate::config::AllowedNetworks;
+use crate::agent::raft_view::RaftView;
+use crate::config::Config;
+use crate::gossip::{Admission, Gossip, Outsider, Tags};
 use crate::identity::Event;
+use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS};
+use crate::trust::{Pool, Rejection, Stored, Trust};
 
 impl Membership {
-    pub(in crate::agent) fn allow_networks(&mut self, networks: AllowedNetworks) {
-        self.gossip.allow_networks(networks.lan);
+    /// Returns the rules for this agent's peers.
+    pub(in crate::agent) fn trust(&self) -> &Trust {
+        &self.view.trust
+    }
+
+    /// Derives the rules for peers from the configuration and the present state. Call this after the state has been
+    /// restored, and whenever a reload changes the state of TLS.
+    pub(in crate::agent) fn update_trust(&mut self, config: &Config, raft: &RaftView<'_>) {
+        let trust = config.trust(Stored {
+            has_lan_keyring: self.gossip.encryption().is_some(),
+            has_wan_keyring: self.wan().is_some_and(|wan| wan.encryption().is_some()),
+            has_log: !raft.members.servers.is_empty(),
+            has_servers: raft.members.others(config.id).next().is_some(),
+            has_remote_servers: self.wan.as_ref().is_some_and(|wan| wan.knows_remote_servers()),
+        });
+        self.gossip.admit(admission(&trust, Pool::Lan));
         if let Some(wan) = &mut self.wan {
-            wan.gossip.allow_networks(networks.wan);
+            wan.gossip.admit(admission(&trust, Pool::Wan));
         }
+        Arc::make_mut(&mut self.view).trust = Arc::new(trust);
     }
 
     /// Warns the operator of the addresses that gossip has rejected.
     pub(super) fn report_outsiders(&mut self, cx: &mut Context) {
-        while let Some(address) = self.gossip.poll_outsider() {
-            cx.warn(Event::OutsideLan(address));
+        report(cx, &self.view.trust, Pool::Lan, &mut self.gossip);
+        if let Some(wan) = &mut self.wan {
+            report(cx, &self.view.trust, Pool::Wan, &mut wan.gossip);
         }
-        while let Some(address) = self.wan.as_mut().and_then(|wan| wan.gossip.poll_outsider()) {
-            cx.warn(Event::OutsideWan(address));
-        }
+    }
+}
+
+/// Returns the rules for the members of a pool. Raft, bootstrapping and the catalog learn of servers through gossip, so a
+/// server that gossip refuses is refused everywhere.
+fn admission(trust: &Trust, pool: Pool) -> Admission {
+    let (networks, rejection) = trust.networks(pool);
+    let is_server: fn(&Tags) -> bool = |tags| tags.get(ROLE).is_some_and(|role| role == ROLE_OF_SERVERS);
+    Admission {
+        networks,
+        outside_reason: rejection.reason(),
+        refuses_tags: (!trust.admits_servers(pool)).then_some(is_server),
+    }
+}
+
+fn report(cx: &mut Context, trust: &Trust, pool: Pool, gossip: &mut Gossip) {
+    while let Some(outsider) = gossip.poll_outsider() {
+        cx.warn(match outsider {
+            Outsider::Address(address) => Event::Stranger(address, trust.networks(pool).1),
+            Outsider::Tags(address) => Event::Stranger(address, Rejection::Server),
+        });
     }
 }

@@ -5,6 +5,7 @@
 //! | `agent/members` | the members to rejoin, and whether this agent has left |
 //! | `agent/clocks` | the Lamport clocks, which prevent an event from being delivered twice |
 //! | `agent/cluster` | on client agents, the IDs of their cluster (see `affiliation.rs`) |
+//! | `agent/server-names` | the datacenters whose servers must prove their name (see `server_names.rs`) |
 //! | `agent/wan` | on servers, the addresses of remote servers (see `wan.rs`) |
 //! | `agent/datacenter` | on servers, the ID of their datacenter (see `datacenter_id.rs`) |
 //! | `agent/datacenters` | on servers, the bindings of other datacenters' names (see `datacenter_names.rs`) |
@@ -25,9 +26,10 @@ use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::disk::file::{FileName, JobOutcome};
-use crate::disk::state_file::seal;
+use crate::disk::state_file::{open, seal};
 use crate::gossip::{ID_TAG, Member, Profile, Status, Tags, TimedEvent};
 use crate::id::LamportTime;
+use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS};
 use crate::services::registrations::StateFileChange;
 use crate::state::store::Store;
 use crate::time::{Duration, Instant};
@@ -78,6 +80,14 @@ pub(crate) fn imported_members(members: BTreeMap<String, SocketAddr>) -> StateFi
     StateFileChange { name: MEMBERS.to_owned(), content: Some(seal(&file)) }
 }
 
+/// Returns the members in the content of `agent/members` that have not left, each with whether it is a live server.
+pub(crate) fn saved_members(file: &[u8]) -> Vec<(SocketAddr, bool)> {
+    let mut members = open::<MembersFile>(file).map_or_default(|file| file.members);
+    members.retain(|member| member.status != PersistedStatus::Left);
+    let is_server = |member: &PersistedMember| member.tags.get(ROLE).is_some_and(|role| role == ROLE_OF_SERVERS);
+    members.iter().map(|member| (member.address, is_server(member) && member.status == PersistedStatus::Here)).collect()
+}
+
 /// The content of `agent/clocks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ClocksFile {
@@ -111,6 +121,7 @@ impl Membership {
             self.update_tags(cx);
         }
         let has_moved = self.restore_affiliation(cx, files);
+        self.server_names.restore(cx, files, has_moved);
         let members: Option<MembersFile> = cx.read_state(files, MEMBERS).filter(|_| !has_moved);
         let clocks: Option<ClocksFile> = cx.read_state(files, CLOCKS).filter(|_| !has_moved);
         if let Some(ClocksFile { intents, events }) = clocks {

@@ -89,6 +89,7 @@ pub(super) fn take(
         wan: config.server.then(|| wan.map_or(alone, |wan| Statistics::of(&wan.gossip)).section()),
         datacenters: wan.map_or_else(|| vec![config.datacenter.clone()], |wan| wan.known_datacenters(config)),
         identity: Identity::default(),
+        trust: Arc::default(),
     }
 }
 

@@ -69,6 +69,11 @@ pub(crate) fn imported_wan(servers: impl Iterator<Item = SocketAddr>) -> StateFi
     StateFileChange { name: FILE.to_owned(), content: Some(state_file::seal(&file)) }
 }
 
+/// Returns the remote servers in the content of `agent/wan`.
+pub(crate) fn saved_remote_servers(file: &[u8]) -> BTreeSet<SocketAddr> {
+    state_file::open::<WanFile>(file).map_or_default(|file| file.servers)
+}
+
 /// This server's state in the WAN pool.
 #[derive(Debug)]
 pub(super) struct Wan {
@@ -351,6 +356,11 @@ impl Wan {
         self.routes.retain(|datacenter, _| known.contains(datacenter));
 
         Some(gone)
+    }
+
+    /// Returns whether this server knows a server of another datacenter, or did before its restart.
+    pub(super) fn knows_remote_servers(&self) -> bool {
+        !self.routes.is_empty() || self.written.as_ref().is_some_and(|file| !file.servers.is_empty())
     }
 
     /// Returns the router for a remote datacenter, or `None` if the datacenter is unknown.

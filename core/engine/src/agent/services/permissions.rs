@@ -13,11 +13,9 @@ use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
 use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, Request};
 use crate::case::same_name;
-use crate::config::{ApiScripts, Config};
-use crate::rules::acl::{Access, Authority};
-use crate::services::registrations::{
-    NODE_MAINTENANCE, Registrations, SERVICE_MAINTENANCE, maintenance_id, runs_program,
-};
+use crate::config::Config;
+use crate::rules::acl::{Access, Authority, Enforced};
+use crate::services::registrations::{NODE_MAINTENANCE, Registrations, SERVICE_MAINTENANCE, maintenance_id};
 use crate::state::authorize::{lacks, rule};
 
 /// The prefix of the generated IDs of service checks.
@@ -68,7 +66,7 @@ impl Permissions<'_> {
     /// Fails with an error that names the missing rule.
     pub(super) fn check(&self, request: &agent::Request) -> Result<Target, Error> {
         match request {
-            _ if !self.authority.has_version_8() => {}
+            _ if !self.authority.has_version_8() => self.check_new_scripts(request)?,
             agent::Request::Service { id, .. } => return self.service(id, Access::Read),
             agent::Request::DeregisterService { id } => return self.service(id, Access::Write),
             agent::Request::DeregisterCheck { id } | agent::Request::UpdateCheck { id, .. } => {
@@ -95,6 +93,23 @@ impl Permissions<'_> {
             _ => {}
         }
         Ok(Target::Accessible)
+    }
+
+    /// Enforces the rules for services and nodes on a request that registers a new script, although the settings
+    /// exempt this agent's endpoints. Otherwise, a caller without a token could run a command under default deny.
+    fn check_new_scripts(&self, request: &agent::Request) -> Result<(), Error> {
+        if self.authority.may_manage() || !self.registrations.adds_script(request) {
+            return Ok(());
+        }
+        let strict = self.authority.clone().enforcing(Enforced { version_8: true, ..Enforced::default() });
+        let permissions = Permissions { authority: &strict, ..*self };
+        match (permissions.check(request)?, request) {
+            // The service may exist without being readable, so the registration must not proceed.
+            (Target::Unknown, agent::Request::RegisterCheck(check)) => {
+                Err(Error::NoSuchService(check.service_id.clone()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Authorizes an update of the service with this ID, like a registration that keeps the service's name.
@@ -134,12 +149,6 @@ impl Permissions<'_> {
                 self.require("", Access::Write)?;
             }
             None => {}
-        }
-        let local = &self.config.local;
-        let is_guarded = local.script_checks && local.api_scripts == ApiScripts::NeedAgentWrite;
-        if is_guarded && runs_program(check, local) && self.authority.agent_access(&self.config.name) < Access::Write {
-            let rule = self.rule_here("agent", Access::Write);
-            return Err(lacks(self.authority, format!("{rule}, which is required for a check that runs a program")));
         }
         self.read_aliased(check)
     }

@@ -13,9 +13,9 @@ use crate::config::Config;
 use crate::disk::file::JobOutcome;
 use crate::id::Ticket;
 use crate::io::{Notice, Output};
-use crate::rules::acl::{Access, Authority};
+use crate::rules::acl::Authority;
 use crate::services::registrations::{
-    CallerToken, Change, Counts, InternalOutput, NODE_MAINTENANCE, RegistrationsOutput, mark_scripts,
+    CallerToken, Change, Counts, InternalOutput, NODE_MAINTENANCE, RegistrationsOutput,
 };
 use crate::time::Instant;
 
@@ -27,15 +27,12 @@ impl Services {
         cx: &mut Context,
         ticket: Ticket,
         (token, authority): (&str, &Authority),
-        mut request: agent::Request,
+        request: agent::Request,
     ) -> Served {
         match self.permissions(&cx.config, authority).check(&request) {
             Ok(Target::Accessible) => {}
             Ok(Target::Unknown) => return Served::Now(unknown(&cx.config, request)),
             Err(error) => return Served::Now(Err(error)),
-        }
-        if authority.agent_access(&cx.config.name) < Access::Write {
-            mark_scripts(&mut request);
         }
         let reply = match request {
             agent::Request::Services => Ok(Response::LocalServices(self.local_services(cx, |_| true))),

@@ -104,6 +104,7 @@ impl Agent {
             dns_recursors,
             rate_limits,
             execution,
+            peer_tls,
             next_definitions,
         } = settings;
         self.services.registrations.reconfigure(self.cx.now, execution, next_definitions.as_ref())?;
@@ -111,6 +112,10 @@ impl Agent {
             self.set_execution(execution);
         }
         Arc::make_mut(&mut self.cx.config).limits.rates = rate_limits;
+        if let Some(peer_tls) = peer_tls.filter(|new| *new != self.cx.config.peer_tls) {
+            Arc::make_mut(&mut self.cx.config).peer_tls = peer_tls;
+            self.membership.update_trust(&self.cx.config, &crate::agent::raft_view::RaftView::new(&self.raft));
+        }
         let before = Arc::clone(&self.cx.config);
         let is_complete = self.access.reload_tokens(&mut self.cx, tokens);
         if self.cx.config.acl != before.acl {
@@ -131,7 +136,6 @@ impl Agent {
     fn set_execution(&mut self, execution: agent::Execution) {
         let config = Arc::make_mut(&mut self.cx.config);
         config.local.script_checks = execution.script_checks;
-        config.local.api_scripts = execution.api_scripts;
         if config.exec.enabled != execution.remote_exec {
             config.exec.enabled = execution.remote_exec;
             self.services.runner.set_enabled(self.cx.now, execution.remote_exec);

@@ -227,7 +227,7 @@ impl Driver {
             knows: cx.config.protocol,
             reads: cx.config.protocol,
         };
-        self.handle(Input::Packet(Packet { envelope, header }));
+        self.handle(Input::Packet(Packet { envelope, header, source: None }));
     }
 
     /// Adds a raft message to the current batch, which stays open.

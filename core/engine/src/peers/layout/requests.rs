@@ -220,11 +220,24 @@ enums! {
     keyring::Request { 0 List, 1 Install(key), 2 Use(key), 3 Remove(key) }
 }
 
-/// The settings that let an agent run commands come only from its own configuration, so they have no encoding.
+/// The settings that let an agent run commands or trust peers come only from its own configuration, so they have no encoding.
 impl Layout for agent::Reloadable {
     fn write(&self, out: &mut Writer) {
-        let Self { tokens, node_meta, exec_commands, dns_recursors, rate_limits, execution, next_definitions } = self;
-        if *exec_commands != exec::Commands::default() || execution.is_some() || next_definitions.is_some() {
+        let Self {
+            tokens,
+            node_meta,
+            exec_commands,
+            dns_recursors,
+            rate_limits,
+            execution,
+            peer_tls,
+            next_definitions,
+        } = self;
+        if *exec_commands != exec::Commands::default()
+            || execution.is_some()
+            || peer_tls.is_some()
+            || next_definitions.is_some()
+        {
             out.local_variant();
         }
         tokens.write(out);

@@ -111,7 +111,7 @@ fn assert_packets_match(version: Protocol, samples: &str) {
     let (_, envelope) = each_variant::<Envelope>().remove(0);
     let headers = each_variant::<Header>().into_iter().filter(|(_, header)| header.needed() == version);
     let frames = headers.map(|(name, header)| {
-        let mut packet = Packet { envelope: envelope.clone(), header: Some(Box::new(header)) };
+        let mut packet = Packet { envelope: envelope.clone(), header: Some(Box::new(header)), source: None };
         let frame = encode_packet(&packet);
         // The sample claims an older version, which no sender of packets has.
         packet.envelope.knows = version;
@@ -162,7 +162,7 @@ fn packet_carries_messages_of_the_newest_version() {
         count += 1;
 
         let envelope = Envelope { knows: Protocol::NEWEST, reads: Protocol::NEWEST, ..envelope };
-        let packet = Packet { envelope, header: Some(Box::new(header.clone())) };
+        let packet = Packet { envelope, header: Some(Box::new(header.clone())), source: None };
         let frame = encode_packet(&packet);
         let (prefix, body) = frame.split_first_chunk().expect("a header");
         let Ok(Content::Packet(decoded)) = decode_content(prefix, body) else { panic!("{name} fails to decode") };

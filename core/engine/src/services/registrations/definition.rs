@@ -17,7 +17,7 @@ use crate::api::Error;
 use crate::api::agent::{CheckDefinition, CheckOptions, Definitions, LaterKinds, ServiceDefinition};
 use crate::api::catalog::{Meta, Service, ServiceAddress, Weights};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
-use crate::config::{self, ApiScripts};
+use crate::config::{self, ScriptChecks};
 use crate::peers::wire;
 use crate::services::check_run::{CheckKind, Command, Connection};
 use crate::time::Duration;
@@ -41,9 +41,10 @@ const NO_SCRIPTS: &str = "Scripts are disabled on this agent; to enable, configu
 const NO_API_SCRIPTS: &str =
     "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true";
 
-/// A marker for a script check that was registered by a caller whom the default settings refuse. It is stored in the
-/// check's list of HTTP headers, so that state files preserve it. The check's options are stored in the same way.
-const UNPRIVILEGED: &str = ":without-agent-write";
+/// A marker for a script check that runs only with `enable_script_checks`. It is stored in the check's list of HTTP
+/// headers, so that state files preserve it. The check's options are stored in the same way. Earlier releases wrote the
+/// same marker for callers without `agent:write`.
+const NEEDS_SETTING: &str = ":without-agent-write";
 
 /// The source of a check's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -345,17 +346,16 @@ fn command(check: &CheckDefinition) -> Option<Command> {
 }
 
 /// Returns whether a check runs a program on the agent's machine, either directly or in a container.
-pub(crate) fn runs_program(check: &CheckDefinition, options: &config::Local) -> bool {
+pub(super) fn runs_program(check: &CheckDefinition, options: &config::Local) -> bool {
     matches!(
         status_source(check, options),
         Some(StatusSource::Run(RunPlan { kind: CheckKind::Command(_) | CheckKind::Docker { .. }, .. }))
     )
 }
 
-/// Marks a script check as having been registered by a caller whom the default settings refuse. If the settings become
-/// stricter, the agent does not run the marked script.
-pub(super) fn mark_unprivileged(check: &mut CheckDefinition) {
-    check.header.insert(UNPRIVILEGED.to_owned(), Vec::new());
+/// Marks a script check, so that it runs only with `enable_script_checks`.
+pub(super) fn mark_needs_setting(check: &mut CheckDefinition) {
+    check.header.insert(NEEDS_SETTING.to_owned(), Vec::new());
 }
 
 /// Fails if the check runs a program and the agent's settings forbid that. The settings can differ for checks from
@@ -368,24 +368,26 @@ fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origi
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ScriptAuthor {
     origin: Origin,
-    is_unprivileged: bool,
+    needs_setting: bool,
 }
 
 impl ScriptAuthor {
     /// Returns the author of a check, or `None` if the check runs no program.
     pub(super) fn of(check: &CheckDefinition, options: &config::Local, origin: Origin) -> Option<Self> {
-        runs_program(check, options).then(|| Self { origin, is_unprivileged: check.header.contains_key(UNPRIVILEGED) })
+        runs_program(check, options).then(|| Self { origin, needs_setting: check.header.contains_key(NEEDS_SETTING) })
+    }
+
+    /// Returns whether the script runs only with `enable_script_checks`.
+    pub(super) const fn needs_setting(self) -> bool {
+        self.needs_setting
     }
 
     /// Fails if the settings forbid this author's scripts.
     pub(super) fn check(self, options: &config::Local) -> Result<(), Error> {
-        match (self.origin, options.api_scripts) {
-            _ if !options.script_checks => Err(invalid(NO_SCRIPTS)),
-            (Origin::Client, ApiScripts::Refused) => Err(invalid(NO_API_SCRIPTS)),
-            (Origin::Client, ApiScripts::NeedAgentWrite) if self.is_unprivileged => Err(invalid(
-                "the script was registered without the agent:write permission, or by a user that the agent does not \
-                 trust by default; to enable, configure 'enable_script_checks' to true",
-            )),
+        match (self.origin, options.script_checks) {
+            (_, ScriptChecks::Disabled) => Err(invalid(NO_SCRIPTS)),
+            (Origin::Client, ScriptChecks::Files) => Err(invalid(NO_API_SCRIPTS)),
+            (Origin::Client, ScriptChecks::FilesAndStored) if self.needs_setting => Err(invalid(NO_API_SCRIPTS)),
             _ => Ok(()),
         }
     }
@@ -609,7 +611,7 @@ mod tests {
 
     #[test]
     fn commands_are_rejected_if_scripts_are_disabled() {
-        let options = config::Local { script_checks: false, ..config::Local::default() };
+        let options = config::Local { script_checks: ScriptChecks::Disabled, ..config::Local::default() };
         let script = CheckDefinition { script: "true".into(), interval: seconds(5), ..named("a") };
         let docker = CheckDefinition { docker_container_id: "c".into(), ..script.clone() };
         for check in [script.clone(), docker] {

@@ -2,7 +2,7 @@
 
 use super::check_settings::takes_default_timeout;
 use super::definition::{
-    StatusSource, is_state, mark_unprivileged, runs_program, status_source, validate_check, validate_service,
+    StatusSource, is_state, mark_needs_setting, runs_program, status_source, validate_check, validate_service,
 };
 use super::persisted::{
     PersistedCheck, PersistedState, StateFileChange, persist_check, persist_service, persist_state,
@@ -11,7 +11,7 @@ use super::registry::Origin;
 use super::{check_status, maintenance_id};
 use crate::api::Error;
 use crate::api::agent::{CheckDefinition, ServiceDefinition};
-use crate::config::{ApiScripts, Local};
+use crate::config::{Local, ScriptChecks};
 use crate::id::CheckRunId;
 use crate::services::check_run::{CheckResult, CheckRun, OUTPUT_BYTES};
 use crate::time::Duration;
@@ -25,10 +25,9 @@ pub(crate) fn service(definition: &ServiceDefinition, options: &Local) -> Result
 /// invalid.
 pub(crate) fn check(mut definition: CheckDefinition, options: &Local) -> Result<(StateFileChange, bool), Error> {
     if runs_program(&definition, options) {
-        // Consul does not require `agent:write` to register a script.
-        mark_unprivileged(&mut definition);
+        mark_needs_setting(&mut definition);
     }
-    let permissive = Local { script_checks: true, api_scripts: ApiScripts::Allowed, ..Local::default() };
+    let permissive = Local { script_checks: ScriptChecks::All, ..Local::default() };
     let check = validate_check(&definition, &permissive, Origin::Client)?;
     let is_allowed = validate_check(&check, options, Origin::Client).is_ok();
     let id = check.id.clone();

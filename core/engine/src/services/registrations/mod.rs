@@ -17,7 +17,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `definition.rs` | validation of definitions |
-//! | `local_users.rs` | the users of the machine that may register scripts |
+//! | `scripts.rs` | the script checks that the API accepts |
 //! | `registry.rs` | the registered services and checks |
 //! | `register.rs` | registration and deregistration |
 //! | `update.rs` | updates of a service's tags, metadata and weights |
@@ -58,7 +58,6 @@ mod hidden;
 pub(crate) mod imported;
 mod item;
 mod local_health;
-mod local_users;
 mod maintenance;
 mod other_nodes;
 mod paging;
@@ -70,6 +69,7 @@ mod repeats;
 mod reports;
 mod restore;
 mod schedule;
+mod scripts;
 mod size;
 mod startup;
 mod state;
@@ -90,11 +90,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(crate) use change::Change;
-pub(crate) use definition::runs_program;
 pub use definition::{check_definitions, judge, names_a_kind};
 pub use event::RegistrationEvent;
-pub(crate) use local_users::mark_scripts;
-pub use local_users::{CommandPolicy, LocalUser, ScriptDefault};
 pub(crate) use maintenance::id_of as maintenance_id;
 pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 pub use persisted::StateFileChange;

@@ -51,7 +51,8 @@ impl Registrations {
 
     /// Performs [`Self::register_service`] in memory.
     pub(crate) fn apply_service(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
-        let valid = validate_service(definition, &self.options, Origin::Client)?;
+        let mut valid = validate_service(definition, &self.options, Origin::Client)?;
+        self.admit_scripts(&mut valid.checks)?;
         self.check_capacity_for_service(&valid, OmittedChecks::Stay)?;
         Ok(self.accept_service(now, valid))
     }
@@ -87,7 +88,8 @@ impl Registrations {
 
     /// Performs [`Self::replace_service`] in memory.
     pub(crate) fn apply_replacement(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
-        let valid = validate_service(definition, &self.options, Origin::Client)?;
+        let mut valid = validate_service(definition, &self.options, Origin::Client)?;
+        self.admit_scripts(&mut valid.checks)?;
         self.check_capacity_for_service(&valid, OmittedChecks::Go)?;
 
         let mut change = self.accept_service(now, valid.clone());
@@ -138,7 +140,8 @@ impl Registrations {
 
     /// Performs [`Self::register_check`] in memory.
     pub(crate) fn apply_check(&mut self, now: Instant, definition: &CheckDefinition) -> Result<Change, Error> {
-        let check = validate_check(definition, &self.options, Origin::Client)?;
+        let mut check = validate_check(definition, &self.options, Origin::Client)?;
+        self.admit_scripts(std::slice::from_mut(&mut check))?;
         if !check.service_id.is_empty() && self.registry.service(&check.service_id).is_none() {
             return Err(Error::NoSuchService(check.service_id));
         }

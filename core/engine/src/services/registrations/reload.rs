@@ -72,7 +72,6 @@ impl Registrations {
         let mut options = self.options.clone();
         if let Some(execution) = execution {
             options.script_checks = execution.script_checks;
-            options.api_scripts = execution.api_scripts;
         }
         if let Some(definitions) = next {
             self.validate(definitions, &options)?;

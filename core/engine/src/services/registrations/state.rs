@@ -129,11 +129,6 @@ impl Registrations {
         }
     }
 
-    /// Returns the reason why a registered check may not run, if the settings forbid its script.
-    pub(super) fn script_refusal(&self, id: &str) -> Option<Error> {
-        self.registry.check(id)?.script_author?.check(&self.options).err()
-    }
-
     /// Makes a forbidden script check critical. Removing the check would make its service look healthy.
     pub(super) fn refuse_run(&mut self, now: Instant, id: &str, error: &Error) {
         if let Some(check) = self.registry.check_mut(id) {

@@ -2,7 +2,8 @@
 //! effect.
 //!
 //! A check that cannot run is rejected, with an error that lists the check's unknown keys. Dropping the check instead
-//! would make its service look healthy. In all other cases, unknown keys cause only a warning.
+//! would make its service look healthy. Other unknown keys cause only a warning here, but the agent refuses them in
+//! its configuration files.
 
 use serde_json::Value;
 
@@ -96,6 +97,18 @@ const CHECK: Keys = Keys {
 
 const CHECK_OF_SERVICE: Keys = Keys { object: "service's check", ..CHECK };
 
+/// Returns the keys that a service may have, in lowercase and without underscores.
+#[must_use]
+pub fn service_keys() -> Vec<&'static str> {
+    [SERVICE.known, SERVICE.without_effect].concat()
+}
+
+/// Returns the keys that a check may have, in lowercase and without underscores.
+#[must_use]
+pub fn check_keys() -> Vec<&'static str> {
+    [CHECK.known, CHECK.without_effect].concat()
+}
+
 /// A warning about a key that has no effect.
 struct KeyWarning {
     text: String,
@@ -175,8 +188,8 @@ fn judge(
     remarks: Vec<KeyWarning>,
     origin: Origin,
 ) -> Result<Vec<String>, String> {
-    // Allow script checks here: the agent decides whether they are enabled.
-    let options = Local { script_checks: true, ..Local::default() };
+    // The default settings pass scripts here: the agent decides whether they are enabled.
+    let options = Local::default();
     let judged = super::judge(definitions, &options, origin);
     judged.map_err(|error| with_remarks(&error.to_string(), &remarks))?;
     Ok(remarks.into_iter().map(|remark| format!("'{name}': {}", remark.text)).collect())

@@ -8,7 +8,7 @@ use crate::api::{
     Request, acl, agent, catalog, coordinate, event, exec, health, keyring, kv, operator, prepared, session, snapshot,
     status, txn,
 };
-use crate::config::Acl;
+use crate::config::{Acl, DefaultPolicy};
 use crate::id::SessionId;
 use crate::rules::acl::{Access, Authority, Enforced};
 use crate::services::exec::layout::JobPath;
@@ -25,6 +25,8 @@ pub(crate) enum Need<'a> {
     /// Any valid token. This requirement applies only if ACL rules for agents are enforced. The local agent performs
     /// the detailed checks later: it filters the response, and authorizes each change to a service or health check.
     AgentToken,
+    /// Like [`AgentToken`](Self::AgentToken), for the registration of a script. Default deny always enforces it.
+    ScriptToken,
     /// Permission to read the local agent's information.
     ReadAgent,
     /// Permission to make the local agent join or leave a cluster.
@@ -163,6 +165,8 @@ impl<'a> Need<'a> {
         match self {
             Self::ForceLeave if acl.refuses_openly => Self::WriteOperator,
             Self::ForceLeave => Self::WriteAgent.under(acl),
+            Self::ScriptToken if matches!(acl.by_default, DefaultPolicy::Deny) => self,
+            Self::ScriptToken => Self::AgentToken.under(acl),
             Self::ReadKey(_) if !acl.refuses_openly => Self::Token,
             Self::Ownership | Self::AgentToken | Self::ReadAgent | Self::WriteAgent if !acl.enforced.version_8 => {
                 Self::Nothing
@@ -180,7 +184,7 @@ impl<'a> Need<'a> {
             require(has >= wanted, || format!("{kind} = {:?}", if wanted == Access::Write { "write" } else { "read" }))
         };
         match *self {
-            Self::Nothing | Self::Token | Self::AgentToken | Self::OwnToken(_) => Ok(()),
+            Self::Nothing | Self::Token | Self::AgentToken | Self::ScriptToken | Self::OwnToken(_) => Ok(()),
             Self::SetAgentToken => require(authority.may_set_agent_tokens(here), || rule("agent", here, "write")),
             Self::ReadAgent => require(authority.agent_access(here) >= Access::Read, || rule("agent", here, "read")),
             Self::WriteAgent => require(authority.agent_access(here) >= Access::Write, || rule("agent", here, "write")),
@@ -281,6 +285,7 @@ pub(super) fn governed_by(query: &prepared::Query) -> Option<&str> {
 
 fn of_agent(request: &agent::Request) -> Need<'_> {
     match request {
+        _ if request.names_script() => Need::ScriptToken,
         agent::Request::AgentInfo => Need::ReadAgent,
         agent::Request::Join { .. } | agent::Request::Leave => Need::WriteAgent,
         agent::Request::ForceLeave { .. } => Need::ForceLeave,

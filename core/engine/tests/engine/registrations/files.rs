@@ -4,6 +4,7 @@ use super::bench::{Bench, seconds, service, tcp, ttl};
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::api::catalog::Service;
 use lictor_core::check_run::{CheckKind, CheckResult};
+use lictor_core::config::ScriptChecks;
 
 /// Returns the service `web` with one TCP check for each address.
 fn web(addresses: &[&str]) -> ServiceDefinition {
@@ -67,13 +68,15 @@ fn forbidden_script_is_critical_and_does_not_run() {
     let mut definition = web(&[""]);
     definition.checks[0].args = vec!["true".into()];
     let mut bench = Bench::new();
+    bench.config.local.script_checks = ScriptChecks::All;
+    bench.restart();
     bench.register(&definition);
     assert!(is_healthy(&mut bench));
 
-    for is_allowed in [false, true] {
-        bench.config.local.script_checks = is_allowed;
+    for policy in [ScriptChecks::Disabled, ScriptChecks::All, ScriptChecks::FilesAndStored] {
+        bench.config.local.script_checks = policy;
         bench.restart();
-        assert_eq!(is_healthy(&mut bench), is_allowed);
+        assert_eq!(is_healthy(&mut bench), policy == ScriptChecks::All);
         bench.assert_agreement();
     }
 }

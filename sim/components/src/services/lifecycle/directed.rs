@@ -22,7 +22,7 @@ const BATCH: usize = 16;
 pub(crate) fn edge_cases(rng: &mut Rng) -> CheckOutcome {
     let mut config = crate::harness::config(0);
     config.acl.datacenter = rng.one_in(2).then(|| "dc1".to_owned());
-    (config.local.sync_interval, config.local.script_checks) = (Duration::ZERO, true);
+    config.local.sync_interval = Duration::ZERO;
     slow_disk(rng, config.clone())?;
     queued_runs(rng, config.clone())?;
     alias_chain(rng, config.clone())?;

@@ -5,6 +5,7 @@
 
 mod directed;
 mod draw;
+mod scripts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use lictor_core::api::agent::{CheckDefinition, Definitions};
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
 use lictor_core::check_run::CheckResult;
-use lictor_core::config::{ApiScripts, Config};
+use lictor_core::config::{Config, ScriptChecks};
 use lictor_core::id::CheckRunId;
 use lictor_core::registrations::{Counts, Registrations, RegistrationsOutput, StateFileChange};
 use lictor_core::rng::Rng;
@@ -42,6 +43,8 @@ struct Test {
     /// The services whose latest definition came from the API.
     api_services: BTreeSet<&'static str>,
     runs: BTreeSet<CheckRunId>,
+    /// The notes of the script definitions that run without `enable_script_checks`, because release 0.7 stored them.
+    inherited: BTreeSet<String>,
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
@@ -52,6 +55,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
     config.local.reap_interval = Duration::from_secs(2);
     config.local.min_deregister_after = Duration::from_secs(2);
     config.local.checks = *rng.pick(&[5, 99]);
+    config.local.script_checks = *rng.pick(&[ScriptChecks::All, ScriptChecks::All, ScriptChecks::FilesAndStored]);
     let files = BTreeMap::new();
     let local = Registrations::new(&config, &files, Rng::seeded(rng.u64()), Instant::ZERO);
     let mut test = Test {
@@ -62,6 +66,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
         given: BTreeMap::new(),
         api_services: BTreeSet::new(),
         runs: BTreeSet::new(),
+        inherited: BTreeSet::new(),
     };
     for _ in 0..150 {
         match rng.below(20) {
@@ -96,12 +101,6 @@ impl Test {
         self.given.get(&check.notes).is_none_or(|given| given.is_from_api)
     }
 
-    fn is_allowed(&self, check: &Check) -> bool {
-        let local = &self.config.local;
-        check.kind != "script"
-            || local.script_checks && !(self.is_from_api(check) && local.api_scripts == ApiScripts::Refused)
-    }
-
     fn lists(&self, definition: &CheckDefinition) -> bool {
         self.local.checks().any(|check| check.notes == definition.notes)
     }
@@ -110,10 +109,12 @@ impl Test {
         let before = self.state();
         let service = *rng.pick(&SERVICES);
         let id = before.1.get(rng.below(4) as usize).map_or("missing", |check| &check.id);
+        let mut is_forbidden = false;
         let (what, result, has_effect) = match rng.below(18) {
             choice @ 0..4 => {
                 let (definition, entry) = draw::service(rng, service);
                 self.give(&definition.checks, true);
+                is_forbidden = !self.admits_service(service, &definition.checks);
                 let register =
                     if choice == 0 { Registrations::replace_service } else { Registrations::register_service };
                 let result = register(&mut self.local, self.now, &definition);
@@ -125,8 +126,9 @@ impl Test {
             }
             4..8 => {
                 let (id, owner) = (*rng.pick(&CHECKS), *rng.pick(&["", service, service]));
-                let check = draw::check(rng, id, owner);
+                let check = self.repeated_script(rng).unwrap_or_else(|| draw::check(rng, id, owner));
                 self.give([&check], true);
+                is_forbidden = !self.admits(&check);
                 ("registering a check", self.local.register_check(self.now, &check), self.lists(&check))
             }
             8 => ("removing a service", self.local.deregister_service(service), self.local.service(service).is_none()),
@@ -157,6 +159,7 @@ impl Test {
         };
         match result {
             Ok(changes) => {
+                require!(!is_forbidden, "local/script-policy", "{what} added a script: {:?}", self.state());
                 require!(has_effect, "local/takes-effect", "{what} left {:?}", self.state());
                 self.write(changes);
             }
@@ -164,7 +167,7 @@ impl Test {
                 let local = &self.config.local;
                 let has_reason = match &error {
                     Error::Busy { .. } => before.1.len() + 2 > local.checks,
-                    Error::BadDefinition(_) => !local.script_checks || local.api_scripts == ApiScripts::Refused,
+                    Error::BadDefinition(_) => is_forbidden,
                     Error::NoSuchService(id) | Error::ServiceNotRegistered(id) => self.local.service(id).is_none(),
                     error => matches!(error, Error::NoTtl(_)),
                 };
@@ -206,14 +209,16 @@ impl Test {
     /// Restarts the agent with a random script policy.
     fn restart(&mut self, rng: &mut Rng) -> CheckOutcome {
         let before = self.state();
-        self.config.local.script_checks = !rng.one_in(4);
-        self.config.local.api_scripts =
-            *rng.pick(&[ApiScripts::Allowed, ApiScripts::NeedAgentWrite, ApiScripts::Refused]);
+        self.config.local.script_checks = *rng.pick(&scripts::POLICIES);
+        if rng.one_in(2) {
+            self.store_scripts_as_release_0_7();
+        }
         self.local = Registrations::new(&self.config, &self.files, Rng::seeded(rng.u64()), self.now);
         self.runs.clear();
         self.given.values_mut().for_each(|given| given.refreshed_at = self.now);
         for service in &self.config.local.definitions.services {
-            if self.config.local.script_checks || service.checks.iter().all(|check| check.script.is_empty()) {
+            let runs_scripts = self.config.local.script_checks != ScriptChecks::Disabled;
+            if runs_scripts || service.checks.iter().all(|check| check.script.is_empty()) {
                 self.api_services.remove(if service.id.is_empty() { &*service.name } else { &service.id });
             }
         }
@@ -305,6 +310,8 @@ impl Test {
         for check in &checks {
             let is_stopped = check.status == CRITICAL && check.output.starts_with("Scripts are disabled");
             require!(self.is_allowed(check) || is_stopped, "local/script-policy", "{check:?} is forbidden");
+            let is_own = self.inherited.contains(&check.notes) && self.is_allowed(check);
+            require!(!is_own || !is_stopped, "local/script-policy", "the stored script {check:?} has stopped");
             let owner = self.local.service(&check.service_id).map_or("", |service| &service.name);
             same!("local/owner", check.service_name, owner, "the service of {}", check.id);
         }
