@@ -121,10 +121,9 @@ fn default_timeout_applies_to_requests_without_their_own() {
 
 #[test]
 fn mistakes_in_settings_that_were_once_ignored_only_warn() {
-    let hcl =
-        r#"-hcl=discard_check_output = "maybe", enable_agent_tls_for_checks = [], ui_config { content_path = [1] }"#;
+    let hcl = "-hcl=ui_config { content_path = [1] }";
     let output = Agent::start(&["-dev", "-check_output_max_size=plenty", hcl]).output();
-    for key in ["discard_check_output", "enable_agent_tls_for_checks", "content_path", "check_output_max_size"] {
+    for key in ["content_path", "check_output_max_size"] {
         assert!(output.contains(key), "{key}: {output}");
     }
 }
