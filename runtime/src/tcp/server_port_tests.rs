@@ -55,7 +55,8 @@ impl Agent {
     fn send_as(&mut self, address: SocketAddr, to: SocketAddr, body: Body) {
         let (from, receiver) = (PeerId::numbered(1), PeerId::numbered(2));
         let knows = Protocol::NEWEST;
-        self.peers.send(to, Envelope { from, to: receiver, address, cluster: 3, body, knows, reads: knows });
+        let cluster = lictor_core::wire::cluster_tag("dc1");
+        self.peers.send(to, Envelope { from, to: receiver, address, cluster, body, knows, reads: knows });
         self.peers.flush();
     }
 

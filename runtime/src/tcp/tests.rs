@@ -36,7 +36,7 @@ fn envelope(body: Body) -> Envelope {
         from,
         to,
         address: SocketAddr::from(([127, 0, 0, 1], 1)),
-        cluster: 3,
+        cluster: lictor_core::wire::cluster_tag("dc1"),
         body,
         knows: Protocol::NEWEST,
         reads: Protocol::NEWEST,

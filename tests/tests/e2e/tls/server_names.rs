@@ -124,15 +124,16 @@ fn mixed_certificates_work_and_are_verified_once_all_have_the_name() {
 fn other_datacenter_needs_server_certificates_only_once_it_has_had_them() {
     let site = Site::new();
     site.0.run(&["cert", "create", "-server", "-dc=dc2"]);
-    let first = Agent::start(&site.options("s1", Some(1), SERVER, &json!({})));
-    let dc2 = json!({ "datacenter": "dc2" });
-    let second = Agent::start(&site.options("s2", Some(1), CLIENT, &dc2));
-    let join = |agent: &Agent| {
-        let members = first.get("/v1/agent/members?wan=1").json();
-        let own = members.as_array().unwrap().iter().find(|member| member["Name"] == "s1.dc1").unwrap();
-        agent.put(&format!("/v1/agent/join/{}:{}?wan=1", own["Addr"].as_str().unwrap(), own["Port"]), b"");
+    let addresses = [(); 3].map(|()| cluster::own_address());
+    let start = |number: usize, certificate: &str, settings: &Value| {
+        let mut options = site.options(&format!("s{number}"), Some(1), certificate, settings);
+        options.extend([addresses[number - 1].clone(), "-serf-wan-port=8302".to_owned()]);
+        options.extend((number > 1).then(|| addresses[0].replace("-bind", "-retry-join-wan")));
+        Agent::start(&options)
     };
-    join(&second);
+    let first = start(1, SERVER, &json!({}));
+    let dc2 = json!({ "datacenter": "dc2" });
+    let second = start(2, CLIENT, &dc2);
     wait_for_write(&first, "/v1/kv/a?dc=dc2");
     wait_for_write(&second, "/v1/kv/a?dc=dc1");
 
@@ -145,15 +146,12 @@ fn other_datacenter_needs_server_certificates_only_once_it_has_had_them() {
 
     // A restart ends the connections that were opened with the earlier certificate.
     second.end(Signal::TERM);
-    let second = Agent::start(&site.options("s2", Some(1), "dc2-server-consul-0", &dc2));
-    join(&second);
+    let second = start(2, "dc2-server-consul-0", &dc2);
     wait_for_write(&first, "/v1/kv/b?dc=dc2");
     wait_for_write(&second, "/v1/kv/b?dc=dc1");
 
     let unverified = json!({ "datacenter": "dc2", "verify_server_hostname": false });
-    let impostor = Agent::start(&site.options("s3", Some(1), CLIENT, &unverified));
-    second.end(Signal::KILL);
-    join(&impostor);
+    let impostor = start(3, CLIENT, &unverified);
     until("the impostor is refused", || {
         assert_ne!(impostor.get("/v1/kv/a?dc=dc1").status, 200);
         first.output().contains("only servers may send messages from another datacenter").then_some(())
