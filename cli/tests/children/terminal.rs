@@ -189,7 +189,8 @@ fn background_job_waits_for_the_foreground_before_it_prompts() {
     session.wait_until_stopped("lock");
     assert!(!session.fixture.has("asking"));
 
-    session.press("fg\n");
+    // The shell learns of the stop only after the last thread has stopped. An earlier `fg` would not continue the job.
+    session.press("until [ -n \"$(jobs -s)\" ]; do sleep 0.05; done; fg\n");
     session.answer_prompt();
     session.wait_for_release();
 }
