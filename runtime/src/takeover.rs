@@ -118,3 +118,50 @@ impl recovery::Files for WithConsulFiles<'_> {
         self.0.size(name)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use lictor_core::migration::survey::LastUser::{EarlierRelease, Nobody, ThisRelease};
+
+    use super::*;
+
+    fn surveyed(files: &[(&str, &str)]) -> Survey {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, content) in files {
+            let path = directory.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
+        }
+        survey(directory.path(), "dc1").unwrap()
+    }
+
+    #[test]
+    fn only_a_directory_on_which_an_earlier_release_ran_counts_as_its() {
+        for (names, expected) in [
+            (&[][..], Nobody),
+            (&["node-id"], Nobody),
+            (&["node-id", "agent/bootstrap"], Nobody),
+            (&["node-id", "serf/local.snapshot", "raft/raft.db"], Nobody),
+            (&["node-id", "serf/local.snapshot", ADDRESS_FILE], Nobody),
+            // The directory was emptied while its agent ran.
+            (&["agent/members"], Nobody),
+            (&["node-id", "agent/members"], EarlierRelease),
+            (&["node-id", "agent/strict-scripts"], EarlierRelease),
+            (&["node-id", "serf/local.snapshot", "agent/imported"], EarlierRelease),
+            (&["node-id", "agent/members", ADDRESS_FILE], ThisRelease),
+        ] {
+            let files: Vec<_> = names.iter().map(|name| (*name, "")).collect();
+            assert_eq!(surveyed(&files).last_user, expected, "{names:?}");
+        }
+    }
+
+    #[test]
+    fn keyring_and_remote_servers_of_consul_are_found_before_the_import() {
+        for (member, is_remote) in [("s1.dc1", false), ("s1.dc2", true)] {
+            let log = format!("alive: {member} 10.0.0.1:8302\n");
+            let files = [("serf/local.snapshot", ""), ("serf/local.keyring", ""), ("serf/remote.snapshot", &log)];
+            let stored = surveyed(&files).stored;
+            assert_eq!((stored.has_lan_keyring, stored.has_remote_servers), (true, is_remote));
+        }
+    }
+}

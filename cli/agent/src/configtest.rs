@@ -11,9 +11,9 @@ use lictor_runtime::dns::Soa;
 
 use crate::plan::{Address, Plan};
 use crate::running::Certificates;
-use crate::settings::Secrets;
 use crate::settings::files::{self, Format};
 use crate::settings::{Ambiguity, find_ambiguities};
+use crate::settings::{PartialConfig, Secrets};
 
 /// Validates configuration files and directories as the agent does at startup, and returns the warnings. `format` is
 /// the value of `-config-format`. `data_dir` overrides the files' data directory, which is only read.
@@ -125,7 +125,7 @@ pub fn interpretation(paths: &[PathBuf], format: &str) -> Result<Interpretation,
         soa: plan.dns.soa,
         verifies_https: plan.tls.verify_clients,
         verifies_rpc: plan.tls.policy.verify_incoming,
-        ambiguities: find_ambiguities(paths, Format::parse(format)?, &plan.given.0)?,
+        ambiguities: find_ambiguities(paths, Format::parse(format)?)?,
         config: plan.core,
     })
 }
@@ -150,8 +150,18 @@ fn load_with(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Resul
     // The agent may get its data directory on the command line instead.
     let has_directory = config.data_dir.is_some();
     config.data_dir.get_or_insert_with(|| ".".to_owned());
-    let plan_for =
-        |config| if has_directory { Plan::of(config) } else { Plan::for_directory(config, Survey::default()) };
+    let plan_for = |config: PartialConfig| {
+        if has_directory {
+            return Plan::of(config);
+        }
+        let is_detected = config.advertise_addr.is_none();
+        let plan = Plan::for_directory(config, Survey::default())?;
+        // The agent may not be new, so an address that this machine happens to have is no reason to refuse the files.
+        if is_detected && plan.peer_addresses.bind.is_unspecified() {
+            plan.check_advertised(&mut Vec::new())?;
+        }
+        Ok(plan)
+    };
     let mut cannot_start = None;
     let mut plan = plan_for(config.clone()).or_else(|why| {
         // Files are often validated on a different machine, such as a build container without a network.
@@ -167,8 +177,7 @@ fn load_with(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Resul
     let mut certificate_faults = Vec::new();
     let certificates = Certificates::load_reporting(&plan, &mut |warning| certificate_faults.push(warning))?;
     let inspection = certificates.inspect();
-    let mut warnings =
-        [files.warnings, plan.warnings.clone(), certificate_faults.clone(), certificates.notes()].concat();
+    let mut warnings = [files.warnings, plan.warnings.clone(), certificate_faults.clone()].concat();
     warnings.extend(inspection.conditions().iter().map(|it| it.describe("this agent", inspection.time_of_day)));
     Ok(Loaded { plan, cannot_start, warnings, certificate_faults })
 }

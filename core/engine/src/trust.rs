@@ -184,7 +184,8 @@ impl Trust {
     }
 
     /// Returns the setting that would enforce a credential that this agent has, and that its cluster needs.
-    pub(crate) fn unenforced_setting(&self) -> Option<&'static str> {
+    #[must_use]
+    pub fn unenforced_setting(&self) -> Option<&'static str> {
         if self.lan.key == Enforcement::Pending {
             return Some("encrypt_verify_incoming");
         }

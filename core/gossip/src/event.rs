@@ -145,8 +145,8 @@ impl fmt::Display for JoinError {
         match self {
             Self::Unreachable(reason) => reason.fmt(f),
             Self::Silent => f.write_str(
-                "i/o timeout. Agents do not respond if their datacenter or gossip encryption key differs, or if they \
-                 run Consul, which Lictor cannot join (see docs/guide/moving.md)",
+                "i/o timeout. Agents do not respond if their datacenter or gossip encryption key differs, if they do \
+                 not trust this agent (see their log), or if they run Consul, which Lictor cannot join (see docs/guide/moving.md)",
             ),
         }
     }

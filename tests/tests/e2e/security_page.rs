@@ -41,8 +41,8 @@ fn commands_of_the_security_page_work_with_its_configuration() {
     let group = format!("\"{}\"", rustix::process::getgid().as_raw());
     let sections = ["Certificates", "Unix sockets", "TLS between agents"];
     let pages = sections.iter().flat_map(|section| blocks(PAGE, section, "json")).map(here);
-    let configs = pages.map(|json| json.replace("\"ops\"", &group)).chain(["{\"ports\": {\"https\": 0}}".to_owned()]);
-    let mut options = vec!["-dev".to_owned()];
+    let configs = pages.map(|json| json.replace("\"ops\"", &group));
+    let mut options = vec!["-dev".to_owned(), "-https-port=0".to_owned()];
     for (number, config) in configs.enumerate() {
         let file = directory.path().join(format!("{number}.json"));
         fs::write(&file, config).unwrap();

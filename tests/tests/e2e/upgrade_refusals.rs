@@ -63,6 +63,12 @@ fn port_of_zero_needs_the_intended_port() {
 }
 
 #[test]
+fn clashing_port_needs_its_own_number() {
+    let step = json!({ "ports": { "server": 8600, "dns": -1 } });
+    upgrade_one(&json!({ "ports": { "server": 8600 } }), "ports.dns", &step, false);
+}
+
+#[test]
 fn empty_client_addr_needs_the_intended_address() {
     upgrade_one(&json!({ "client_addr": "" }), "client_addr", &json!({ "client_addr": "127.0.0.1" }), true);
 }

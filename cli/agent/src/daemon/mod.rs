@@ -253,7 +253,7 @@ fn warn_of_open_ports(trust: &Trust) {
     }
     let effect = match trust.admits_servers(Pool::Lan) {
         true => "so any such host can control the cluster",
-        false => "so this server admits no other server",
+        false => "so this server admits no other server of its datacenter",
     };
     warn!(
         "agent: the cluster ports accept unauthenticated connections from private networks, {effect}. Set encrypt (the \

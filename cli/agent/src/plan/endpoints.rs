@@ -65,20 +65,17 @@ impl Endpoints {
 
     /// Fails if two listeners need the same port. `server_port` is `None` on a client agent.
     fn check_ports(&self, server_port: Option<u16>) -> Result<(), String> {
-        let required = |key, address| Listener { key, address, is_required: true };
+        let listener = |key, address| Listener { key, address };
         let mut peers = Vec::new();
-        peers.extend(server_port.map(|port| required("ports.server", SocketAddr::new(self.peers.bind, port))));
-        peers.push(required("ports.serf_lan", self.peers.gossip_bind));
-        if let Some(wan) = &self.wan {
-            peers.push(Listener { key: "ports.serf_wan", address: wan.bind, is_required: wan.is_required });
-        }
+        peers.extend(server_port.map(|port| listener("ports.server", SocketAddr::new(self.peers.bind, port))));
+        peers.push(listener("ports.serf_lan", self.peers.gossip_bind));
+        peers.extend(self.wan.as_ref().map(|wan| listener("ports.serf_wan", wan.bind)));
 
         let mut clients = Vec::new();
         for (key, addresses) in [("ports.http", &self.http), ("ports.https", &self.https)] {
-            clients.extend(addresses.iter().filter_map(Address::tcp).map(|address| required(key, address)));
+            clients.extend(addresses.iter().filter_map(Address::tcp).map(|address| listener(key, address)));
         }
-        let is_required = self.dns.is_required;
-        clients.extend(self.dns.addresses.iter().map(|&address| Listener { key: "ports.dns", address, is_required }));
+        clients.extend(self.dns.addresses.iter().map(|&address| listener("ports.dns", address)));
         clashes::check(&peers, &clients)
     }
 }

@@ -230,6 +230,9 @@ impl Plan {
         let refusal = upgrade::check(&plan).and(plan.check_peers()).and(plan.check_advertised(&mut warnings));
         plan.start_error = plan.start_error.or(refusal.err());
         plan.warnings.extend(warnings);
+        if let Some(setting) = plan.trust().unenforced_setting() {
+            plan.warnings.push(format!("this agent accepts unauthenticated peers until {setting} is true"));
+        }
         Ok(plan)
     }
 

@@ -55,7 +55,7 @@ impl Plan {
 
     /// Fails if a new agent would advertise a public address although its peers accept only private ones. An agent that
     /// has run before keeps its address, and gets a warning.
-    pub(super) fn check_advertised(&self, warnings: &mut Vec<String>) -> Result<(), String> {
+    pub(crate) fn check_advertised(&self, warnings: &mut Vec<String>) -> Result<(), String> {
         let (config, trust) = (self.planned_config(), self.trust());
         let lan = [config.gossip.address, config.address].map(|address| (Pool::Lan, address.ip()));
         let wan = config.wan.map(|wan| (Pool::Wan, wan.address.ip()));

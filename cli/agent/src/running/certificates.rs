@@ -62,10 +62,6 @@ impl Certificates {
         })
     }
 
-    pub(crate) fn notes(&self) -> Vec<String> {
-        Vec::new()
-    }
-
     /// Fails if a `ca_path` has lost the certificates at its top level, so that skipped subdirectories would become
     /// trusted. This happens for a moment while a script replaces the files.
     fn check_ca_depth(&self, tls: &Tls) -> Result<(), String> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::files::{self, Format};
-use super::{PartialConfig, hcl};
+use super::hcl;
 
 /// A part of the configuration that Consul reads differently.
 #[derive(Clone, Debug)]
@@ -31,11 +31,7 @@ const REPEATED_KEY: &str =
 const OCTAL: &str = "a number has a leading zero, so Consul reads it as octal and Lictor as decimal: remove the zero";
 
 /// Examines valid configuration files. Fails if a file is unreadable.
-pub(crate) fn find(
-    paths: &[PathBuf],
-    format: Option<Format>,
-    _merged: &PartialConfig,
-) -> Result<Vec<Ambiguity>, String> {
+pub(crate) fn find(paths: &[PathBuf], format: Option<Format>) -> Result<Vec<Ambiguity>, String> {
     let mut found = Vec::new();
     for path in paths {
         let mut report = |file: &Path, detail| found.push(Ambiguity { name: file.display().to_string(), detail });
@@ -98,7 +94,7 @@ mod tests {
 
     fn found_in(directory: &Path, format: Option<Format>) -> Vec<(String, &'static str)> {
         let paths = [directory.to_owned()];
-        let found = find(&paths, format, &files::read(&paths, format).unwrap().config).unwrap();
+        let found = find(&paths, format).unwrap();
         found.into_iter().map(|it| (it.name.rsplit('/').next().unwrap().to_owned(), it.detail)).collect()
     }
 

@@ -103,7 +103,7 @@ fn is_safe_change(key: &str, old: &PartialConfig, new: &PartialConfig) -> bool {
         "verify_incoming_rpc" => keeps(|config| config.verify_incoming_rpc),
         "verify_incoming_https" => keeps(|config| config.verify_incoming_https),
         "verify_outgoing" => keeps(|config| config.verify_outgoing),
-        "verify_server_hostname" => keeps(|config| config.verify_server_hostname),
+        "verify_server_hostname" => keeps_override(|config| config.verify_server_hostname),
         "tls.https.verify_incoming" => keeps_override(|config| config.https_verify_incoming),
         "tls.internal_rpc.verify_incoming" => keeps_override(|config| config.rpc_verify_incoming),
         "tls_min_version" => is_tls13(&new.tls_min_version),

@@ -66,7 +66,7 @@ fn full_tags_lose_details_before_failures() {
     for (space, tag) in [(100, Some("U,c1759536000")), (20, Some("U,c")), (16, Some("U")), (0, None)] {
         assert_eq!(tags(&inspection, space).get("lictor_warn").map(String::as_str), tag);
     }
-    let odd = [("lictor_warn".to_owned(), ",Z1,é,c-1".to_owned())].into();
+    let odd = [("lictor_warn".to_owned(), ",X1,é,c-1".to_owned())].into();
     assert_eq!(Condition::of_tags(&odd).count(), 1);
 }
 

@@ -323,8 +323,8 @@ impl Condition {
                 let setting =
                     if self.detail.is_empty() { "encrypt_verify_incoming or verify_incoming" } else { &self.detail };
                 format!(
-                    "Unauthenticated hosts can still join {who}, also as servers. Finish enabling the gossip key or TLS \
-                     on all agents, and set {setting} to true."
+                    "Unauthenticated peers are still accepted by {who}. Finish enabling the gossip key or TLS on all \
+                     agents, and set {setting} to true."
                 )
             }
             Kind::OldDatacenter => {

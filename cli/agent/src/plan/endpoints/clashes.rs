@@ -1,4 +1,4 @@
-//! Finds listeners that need the same port, so that the agent could start on no machine.
+//! Finds listeners that need the same port, so that one of them could be opened on no machine.
 
 use std::net::SocketAddr;
 
@@ -9,12 +9,9 @@ pub(super) struct Listener {
     /// The setting of the port.
     pub(super) key: &'static str,
     pub(super) address: SocketAddr,
-    /// Whether the start fails if the port is in use. Otherwise the agent runs without this listener.
-    pub(super) is_required: bool,
 }
 
-/// Fails if a required listener needs the port of another one. `peers` and then `clients` hold the listeners in the
-/// order in which the agent opens them.
+/// Fails if two listeners need the same port. `peers` and `clients` hold the listeners for other agents and for clients.
 pub(super) fn check(peers: &[Listener], clients: &[Listener]) -> Result<(), String> {
     let serves_both_families = |address: SocketAddr| {
         let is_wildcard = address.is_ipv6() && address.ip().is_unspecified();
@@ -31,10 +28,9 @@ pub(super) fn check(peers: &[Listener], clients: &[Listener]) -> Result<(), Stri
 
     let mut open: Vec<&Listener> = Vec::new();
     for listener in peers.iter().chain(clients).filter(|listener| listener.address.port() != 0) {
-        let Listener { key, address, is_required } = *listener;
+        let Listener { key, address } = *listener;
         match open.iter().find(|other| other.address.port() == address.port() && overlap(other.address, address)) {
             None => open.push(listener),
-            Some(_) if !is_required => {}
             Some(other) if other.key == key => {
                 return Err(format!(
                     "{key} would be opened twice, on {} and {address}: remove one of the addresses from client_addr \
@@ -73,6 +69,7 @@ mod tests {
             (json!({ "ports": { "serf_lan": 8300 } }), "ports.server"),
             (json!({ "ports": { "serf_wan": 8301 } }), "ports.serf_wan"),
             (json!({ "ports": { "dns": 8500 } }), "ports.dns"),
+            (json!({ "ports": { "http": 8600 } }), "ports.dns"),
             (json!({ "ports": { "https": 8500 }, "cert_file": "c", "key_file": "k" }), "ports.https"),
             (json!({ "ports": { "http": 8300 }, "client_addr": "0.0.0.0" }), "ports.server"),
             (json!({ "ports": { "http": 8300 }, "client_addr": "::" }), "ports.server"),
@@ -91,8 +88,6 @@ mod tests {
             json!({ "ports": { "server": 0, "serf_lan": 0 } }),
             json!({ "ports": { "http": 8302, "serf_wan": -1 } }),
             json!({ "client_addr": "0.0.0.0 ::" }),
-            // The agent runs without DNS and WAN gossip if their default ports are in use.
-            json!({ "ports": { "http": 8600, "serf_lan": 8302 } }),
         ] {
             assert_eq!(plan(&settings).err(), None, "{settings}");
         }
