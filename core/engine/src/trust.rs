@@ -7,7 +7,8 @@
 //! - Under default deny, a private network is no reason to trust a server, because every server receives all tokens. A
 //!   server without a reason admits no other server, and does not start if it has or expects one.
 //!
-//! A running cluster enables a key or TLS in steps. A server that already needs other servers admits them meanwhile.
+//! A running cluster enables a key or TLS in steps. A server that already needs other servers talks to them meanwhile, but
+//! gives its log to no new server.
 
 use std::net::IpAddr;
 
@@ -65,12 +66,13 @@ impl Rejection {
     pub(crate) const fn reason(self) -> &'static str {
         match self {
             Self::Public(Pool::Lan) => {
-                "the address is public, and neither a gossip key nor TLS is enforced: set encrypt or verify_incoming, or \
-                 list the agents' networks in serf_lan_allowed_cidrs"
+                "the address is public, and neither a gossip key nor TLS is enforced: set encrypt with \
+                 encrypt_verify_incoming, set verify_incoming, or list the agents' networks in serf_lan_allowed_cidrs"
             }
             Self::Public(Pool::Wan) => {
-                "the address is public, and neither a gossip key nor TLS is enforced: set encrypt or verify_incoming, or \
-                 list the networks of all datacenters' servers in serf_wan_allowed_cidrs"
+                "the address is public, and neither a gossip key nor TLS is enforced: set encrypt with \
+                 encrypt_verify_incoming, set verify_incoming, or list the networks of all datacenters' servers in \
+                 serf_wan_allowed_cidrs"
             }
             Self::Unlisted(Pool::Lan) => "the address is not in serf_lan_allowed_cidrs",
             Self::Unlisted(Pool::Wan) => "the address is not in serf_wan_allowed_cidrs",
@@ -169,6 +171,12 @@ impl Trust {
         // The servers of one datacenter also meet in the WAN pool.
         let expects_servers = self.lan.expects_servers || self.facts(pool).expects_servers;
         !self.lacks_reason(pool) || expects_servers && self.enforcement(pool) == Enforcement::Pending
+    }
+
+    /// Returns whether this server may give its log to a server that does not have it yet.
+    #[must_use]
+    pub fn adds_servers(&self) -> bool {
+        !self.lacks_reason(Pool::Lan)
     }
 
     /// Returns the pool in which this server needs other servers that it would not admit. Such a server must not start.

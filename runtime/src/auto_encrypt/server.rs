@@ -7,6 +7,7 @@ use lictor_core::api::Error;
 use lictor_core::auto_encrypt::{Answer, CertificateRequest, SigningRate};
 use lictor_core::duration;
 use lictor_core::log_text::{RATE_LIMITED, truncate};
+use lictor_core::trust::Pool;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -57,6 +58,8 @@ impl Issuer {
     }
 
     async fn issue(&self, request: &[u8], secret: &[u8; 32], from: SocketAddr) -> Result<Answer, String> {
+        // The server port also admits the networks of other datacenters.
+        self.agent.view().trust().check_connection(&[Pool::Lan], from.ip()).map_err(|why| why.to_string())?;
         let request = CertificateRequest::decode(request)?;
         // A certificate grants the same access to ports that the gossip key grants. The client must therefore prove
         // that it already has the key.

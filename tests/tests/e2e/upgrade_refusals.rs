@@ -79,6 +79,9 @@ fn auto_encrypt_needs_a_guard() {
     let mut settings = server_certificate(certificates.path());
     settings["verify_server_hostname"] = json!(true);
     settings["auto_encrypt"] = json!({ "allow_tls": true });
+    // A key that is not enforced guards nothing.
+    settings["encrypt"] = json!("pUqJrVyVRj5jsiYEkM/tFQ==");
+    settings["encrypt_verify_incoming"] = json!(false);
     upgrade_one(&settings, "auto_encrypt.allow_tls", &json!({ "serf_lan_allowed_cidrs": ["10.77.0.0/24"] }), false);
 }
 

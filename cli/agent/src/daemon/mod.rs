@@ -20,7 +20,7 @@ pub use args::Args;
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Call, Response};
 use lictor_core::io::Notice;
-use lictor_core::trust::{Pool, Trust};
+use lictor_core::trust::Trust;
 use lictor_runtime::guard::Guard;
 use lictor_runtime::{Handle, Runtime};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
@@ -251,9 +251,9 @@ fn warn_of_open_ports(trust: &Trust) {
     if !trust.is_open_to_private_networks() {
         return;
     }
-    let effect = match trust.admits_servers(Pool::Lan) {
+    let effect = match trust.adds_servers() {
         true => "so any such host can control the cluster",
-        false => "so this server admits no other server of its datacenter",
+        false => "so this server admits no new server of its datacenter",
     };
     warn!(
         "agent: the cluster ports accept unauthenticated connections from private networks, {effect}. Set encrypt (the \

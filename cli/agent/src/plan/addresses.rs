@@ -156,7 +156,13 @@ fn select(
     let private = private_addresses(machine, bind);
     match (routed, private.as_slice()) {
         (Some(routed), _) if follows_route || is_private(routed) => Ok(routed),
-        (Some(only), []) | (_, &[only]) => Ok(only),
+        (_, &[only]) => Ok(only),
+        // The private interface may come up late, and the agent would keep a public address for good.
+        (_, []) if let Some(last) = last.filter(|last| is_private(*last)) => Err(format!(
+            "this machine has neither the agent's previous address {last} nor another private one: restore the address, \
+             or set -advertise or -bind"
+        )),
+        (Some(routed), []) => Ok(routed),
         (None, []) => Err("cannot determine the address to advertise: set -advertise or -bind".to_owned()),
         _ => Err(format!(
             "cannot determine the address to advertise, because this machine has several private addresses and the \
@@ -278,6 +284,8 @@ mod tests {
                 Survey { last_user: LastUser::ThisRelease, address: last.parse().ok(), ..Survey::default() };
             assert_eq!(selected(&[PUBLIC, FIRST, "127.0.0.1"], true, &directory).unwrap(), expected, "{last}");
         }
+        let private = Survey { last_user: LastUser::ThisRelease, address: FIRST.parse().ok(), ..Survey::default() };
+        assert!(selected(&[PUBLIC], true, &private).unwrap_err().contains("previous address 10.0.0.1"));
     }
 
     #[test]

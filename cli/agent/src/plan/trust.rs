@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use lictor_core::config::DefaultPolicy;
+use lictor_core::gossip::Networks;
 use lictor_core::migration::survey::LastUser;
 use lictor_core::trust::{Enforcement, Pool, Rejection, Stored, Trust};
 
@@ -32,9 +33,9 @@ impl Plan {
     /// Checks that a server has a reason to trust the other servers that it needs, and the agents that it certifies.
     pub(crate) fn check_peers(&self) -> Result<(), String> {
         let trust = self.trust();
-        if self.issues_without_token() && !self.has_keyring() && trust.is_open_to_private_networks() {
+        if self.issues_without_token() && trust.is_open_to_private_networks() {
             return Err(
-                "auto_encrypt.allow_tls would issue a certificate to any host that reaches the server port: set a \
+                "auto_encrypt.allow_tls would issue a certificate to any host that reaches the server port: enforce a \
                         gossip key (encrypt), set acl.default_policy to deny, or list the agents' networks in \
                         serf_lan_allowed_cidrs"
                     .to_owned(),
@@ -53,8 +54,8 @@ impl Plan {
         ))
     }
 
-    /// Fails if a new agent would advertise a public address although its peers accept only private ones. An agent that
-    /// has run before keeps its address, and gets a warning.
+    /// Fails if an agent would begin to advertise a public address although its peers accept only private ones. An agent
+    /// that may have had such an address before keeps it, and gets a warning.
     pub(crate) fn check_advertised(&self, warnings: &mut Vec<String>) -> Result<(), String> {
         let (config, trust) = (self.planned_config(), self.trust());
         let lan = [config.gossip.address, config.address].map(|address| (Pool::Lan, address.ip()));
@@ -64,7 +65,9 @@ impl Plan {
 
         let (setting, why) =
             (if pool == Pool::Lan { "advertise_addr" } else { "advertise_addr_wan" }, Rejection::Public(pool));
-        if self.directory.last_user == LastUser::Nobody {
+        let was_private =
+            pool == Pool::Lan && self.directory.address.is_some_and(|last| Networks::Private.contains(last));
+        if self.directory.last_user == LastUser::Nobody || was_private {
             return Err(format!("cannot advertise {address}, because {why}. Or set {setting} to a private address"));
         }
         warnings.push(format!("other agents ignore this agent at {address}, because {why}"));

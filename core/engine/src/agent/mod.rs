@@ -287,7 +287,7 @@ impl Agent {
             agent.restore_bootstrap_file(initial);
         }
         agent.restore_log_identity(&recovered.files, was_empty);
-        agent.membership.update_trust(&agent.cx.config, &RaftView::new(&agent.raft));
+        agent.membership.update_trust(&agent.cx, &RaftView::new(&agent.raft));
         // Other threads serve reads from this view even before the first batch, so the view must already reflect the stored
         // tokens and a probation.
         agent.view = Arc::new(agent.take_view());

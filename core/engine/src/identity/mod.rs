@@ -163,6 +163,9 @@ pub enum Event {
          cert create -server`, or set verify_server_hostname to false on all agents"
     )]
     ServerUnnamed(String),
+    /// This leader does not add the named server, because the cluster's key or TLS is not enforced yet.
+    #[error("not adding server {0:?}: {reason}", reason = Rejection::Server)]
+    ServerUntrusted(String),
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).

@@ -15,6 +15,9 @@ pub const ROLE: &str = "role";
 /// The value of the role tag on servers.
 pub const ROLE_OF_SERVERS: &str = "consul";
 
+/// The name of the tag with which a server says that it [adds no server](crate::trust::Trust::adds_servers).
+pub(crate) const CLOSED_TAG: &str = "lictor_closed";
+
 /// The name of the tag that holds a server's memory limit in bytes.
 pub(crate) const MEMORY_TAG: &str = "lictor_mem";
 

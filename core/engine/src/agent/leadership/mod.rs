@@ -291,6 +291,7 @@ impl Leadership {
                 Correction::Change(member, change) => proposals.push(Proposal::Change { member, change }),
                 Correction::Missing(name) => cx.warn(identity::Event::AgentMissing(name)),
                 Correction::Unnamed(name) => cx.warn(identity::Event::ServerUnnamed(name)),
+                Correction::Untrusted(name) => cx.warn(identity::Event::ServerUntrusted(name)),
                 Correction::SecondBootstrap(name) => cx.notify(Notice::Servers(ServerEvent::SecondBootstrap { name })),
                 Correction::TooOld { name, knows } => {
                     cx.notify(Notice::Servers(ServerEvent::TooOld { name, knows, needed }));

@@ -32,7 +32,7 @@ use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
 use crate::peers::floor::is_too_old;
 use crate::peers::link::Author;
 use crate::peers::pool_view::UNSEEN_GRACE;
-use crate::peers::server_info::{NameReport, ROLE, ServerInfo, protocol_of};
+use crate::peers::server_info::{CLOSED_TAG, NameReport, ROLE, ServerInfo, protocol_of};
 use crate::protocol::{Protocol, REMEDY};
 use crate::raft::{Change, Server};
 use crate::services::registrations::SYNCING_TAG;
@@ -81,6 +81,8 @@ pub(super) enum Correction {
     SecondBootstrap(String),
     /// Report once that the named server cannot be added, because its certificate lacks the servers' name.
     Unnamed(String),
+    /// Report once that the named server cannot be added, because nothing authenticates it.
+    Untrusted(String),
     /// Report that the agent of the named node is not in the pool, before the node is deregistered.
     Missing(String),
     /// Report, once, that a server cannot be added because it does not support the active protocol version.
@@ -95,7 +97,7 @@ pub(super) enum Correction {
 impl Correction {
     /// Returns whether this correction only reports a server that cannot be added.
     const fn is_refusal(&self) -> bool {
-        matches!(self, Self::SecondBootstrap(_) | Self::Unnamed(_) | Self::TooOld { .. })
+        matches!(self, Self::SecondBootstrap(_) | Self::Unnamed(_) | Self::Untrusted(_) | Self::TooOld { .. })
     }
 }
 
@@ -468,6 +470,7 @@ impl Reconcile {
             }
             Status::Alive => match members.address(id) {
                 None if lacks_verified_name(member, gossip) => Some(Correction::Unnamed(name.to_owned())),
+                None if is_untrusted(member, gossip) => Some(Correction::Untrusted(name.to_owned())),
                 None if bootstrap && servers(cx).any(|other| other.bootstrap && other.id != id) => {
                     Some(Correction::SecondBootstrap(name.to_owned()))
                 }
@@ -524,6 +527,12 @@ fn may_need_change_later(member: &Member, cx: ReconcileContext<'_>) -> bool {
 fn lacks_verified_name(server: &Member, gossip: &Gossip) -> bool {
     let own = gossip.member(gossip.name().as_str()).and_then(NameReport::from_member);
     own.zip(NameReport::from_member(server)).is_some_and(|(own, other)| own.refuses(other))
+}
+
+/// Returns whether this leader adds no new servers, and `server` is not one that has left with the log for a restart.
+fn is_untrusted(server: &Member, gossip: &Gossip) -> bool {
+    let is_closed = gossip.member(gossip.name().as_str()).is_some_and(|us| us.tags.contains_key(CLOSED_TAG));
+    is_closed && !server.tags.contains_key(LOG_ID_TAG)
 }
 
 /// Returns whether a server's log rules out its membership. A server from before a recovery decides that itself.

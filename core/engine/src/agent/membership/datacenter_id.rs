@@ -37,7 +37,9 @@ use crate::gossip::{Gossip, Identity, Tags};
 use crate::id::PeerId;
 use crate::identity::{Cluster, LOG_ID_TAG, SnapshotId};
 use crate::io::PoolEvent;
-use crate::peers::server_info::{MEMORY_TAG, RECONNECT_TIMEOUT_TAG, SERVER_NAME_TAG, SOFT_MEMORY_TAG, ServerInfo};
+use crate::peers::server_info::{
+    CLOSED_TAG, MEMORY_TAG, RECONNECT_TIMEOUT_TAG, SERVER_NAME_TAG, SOFT_MEMORY_TAG, ServerInfo,
+};
 use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::services::registrations::SYNCING_TAG;
@@ -283,6 +285,9 @@ impl Membership {
         let mut identity = cx.config.identity();
 
         // Gossip rejects an oversized update as a whole, so the tags are added one by one, the most important first.
+        if !self.trust().adds_servers() {
+            add_tag_if_it_fits(&mut identity, CLOSED_TAG, "1".to_owned());
+        }
         if let Some(id) = self.bootstrapper.snapshot {
             add_tag_if_it_fits(&mut identity, SNAPSHOT_TAG, id.to_string());
         }

@@ -656,10 +656,11 @@ impl Membership {
         ServerInfo::all(&self.gossip, &config.datacenter)
     }
 
-    /// Returns the servers of our datacenter that are alive, not leaving, and not refused for their certificates.
+    /// Returns the servers of our datacenter that are alive, not leaving, and not refused by the other servers.
     pub(super) fn alive_servers(&mut self, config: &Config) -> Vec<ServerInfo> {
         let mut servers = self.parsed_tags.servers(&self.gossip, &config.datacenter);
         servers.retain(|server| server.status == Status::Alive && !self.refuses_certificate(config, server));
+        servers.retain(|server| config.server || !self.is_shut_out(server));
         servers
     }
 

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use super::Membership;
 use crate::agent::context::Context;
 use crate::agent::raft_view::RaftView;
-use crate::config::Config;
-use crate::gossip::{Admission, Gossip, Outsider, Tags};
-use crate::identity::Event;
-use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS};
+use crate::gossip::{Admission, Gossip, Member, Outsider, Status, Tags};
+use crate::identity::{Event, LOG_ID_TAG};
+use crate::peers::server_info::{CLOSED_TAG, ROLE, ROLE_OF_SERVERS, ServerInfo};
 use crate::trust::{Pool, Rejection, Stored, Trust};
 
 impl Membership {
@@ -19,7 +18,8 @@ impl Membership {
 
     /// Derives the rules for peers from the configuration and the present state. Call this after the state has been
     /// restored, and whenever a reload changes the state of TLS.
-    pub(in crate::agent) fn update_trust(&mut self, config: &Config, raft: &RaftView<'_>) {
+    pub(in crate::agent) fn update_trust(&mut self, cx: &Context, raft: &RaftView<'_>) {
+        let config = &cx.config;
         let trust = config.trust(Stored {
             has_lan_keyring: self.gossip.encryption().is_some(),
             has_wan_keyring: self.wan().is_some_and(|wan| wan.encryption().is_some()),
@@ -31,7 +31,21 @@ impl Membership {
         if let Some(wan) = &mut self.wan {
             wan.gossip.admit(admission(&trust, Pool::Wan));
         }
+        let is_tag_outdated = trust.adds_servers() != self.trust().adds_servers();
         Arc::make_mut(&mut self.view).trust = Arc::new(trust);
+        if is_tag_outdated {
+            self.update_tags(cx);
+        }
+    }
+
+    /// Returns whether a server has no log, and the cluster's servers will not give it one. A client agent must not send
+    /// its callers' tokens to such a server.
+    pub(super) fn is_shut_out(&self, server: &ServerInfo) -> bool {
+        let has_log = |member: &Member| member.tags.contains_key(LOG_ID_TAG);
+        let is_closed = |member: &Member| {
+            member.status() != Status::Left && member.tags.contains_key(CLOSED_TAG) && has_log(member)
+        };
+        !self.gossip.member(server.name.as_str()).is_some_and(has_log) && self.gossip.listed_members().any(is_closed)
     }
 
     /// Warns the operator of the addresses that gossip has rejected.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::agent::Agent;
 use crate::agent::action::Served;
 use crate::agent::calls::{OpenCall, Stage};
+use crate::agent::raft_view::RaftView;
 use crate::agent::services::events;
 use crate::agent::services::events::Listing;
 use crate::api::{Call, Error, Request, Response, acl, agent, event};
@@ -114,7 +115,7 @@ impl Agent {
         Arc::make_mut(&mut self.cx.config).limits.rates = rate_limits;
         if let Some(peer_tls) = peer_tls.filter(|new| *new != self.cx.config.peer_tls) {
             Arc::make_mut(&mut self.cx.config).peer_tls = peer_tls;
-            self.membership.update_trust(&self.cx.config, &crate::agent::raft_view::RaftView::new(&self.raft));
+            self.membership.update_trust(&self.cx, &RaftView::new(&self.raft));
         }
         let before = Arc::clone(&self.cx.config);
         let is_complete = self.access.reload_tokens(&mut self.cx, tokens);
