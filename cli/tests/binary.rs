@@ -41,7 +41,7 @@ fn configuration_files_are_tested_without_an_agent() {
         let output = lictor(&["configtest", &option]);
         (output.status.code(), output_of(&output).replace(&file.display().to_string(), "F"))
     };
-    assert_eq!(tested(r#"{"datacenter": "dc1", "data_dir": "/x", "bind_addr": "10.0.0.1"}"#), (Some(0), String::new()));
+    assert_eq!(tested(r#"{"datacenter": "dc1", "data_dir": "x"}"#), (Some(0), String::new()));
     let refused = |text: &str| (Some(1), format!("Config validation failed: Error decoding 'F': {text}\n"));
     assert_eq!(tested("{"), refused("unexpected EOF"));
     assert_eq!(tested(r#"{"nosuch_option": 1}"#), refused("Config has invalid keys: nosuch_option"));

@@ -1,7 +1,7 @@
 //! Validates configuration files without starting an agent.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
@@ -147,8 +147,8 @@ fn load_with(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Resul
     let mut files = files::read(paths, Format::parse(format)?)?;
     let mut config = files.config.overlaid(Secrets::from_environment().read(&mut files.warnings)?);
     config.data_dir = data_dir.or(config.data_dir);
-    // The agent may get its data directory on the command line instead.
-    let has_directory = config.data_dir.is_some();
+    // The agent may get its data directory on the command line, or resolve a relative path in another working directory.
+    let has_directory = config.data_dir.as_ref().map(Path::new).is_some_and(|path| path.is_absolute() || path.exists());
     config.data_dir.get_or_insert_with(|| ".".to_owned());
     let plan_for = |config: PartialConfig| {
         if has_directory {
