@@ -7,6 +7,7 @@ use lictor_tests::agent::{Signal, server_options};
 use lictor_tests::{Agent, require, until};
 use serde_json::{Value, json};
 
+use super::acl::{ROOT, ask, configured, wait_for_tokens};
 use super::releases::{LATEST, unpack};
 
 /// Returns a service whose check creates the file `marker` every second.
@@ -105,4 +106,33 @@ fn upgrade_closes_the_listings_that_reached_a_blocked_key() {
     assert_eq!(statuses(&agent), [403, 403, 200]);
     agent.end(Signal::TERM);
     assert_eq!(statuses(&Agent::start(&options)), [200; 3]);
+}
+
+#[test]
+fn upgrade_requires_a_token_for_new_scripts_under_default_deny() {
+    let Some(released) = require("released-binaries", unpack(LATEST)) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let settings = json!({
+        "acl_datacenter": "dc1",
+        "acl_default_policy": "deny",
+        "acl_master_token": ROOT,
+        "acl_enforce_version_8": false,
+        "enable_script_checks": true,
+    });
+    let options = configured(directory.path(), server_options(&directory.path().join("data")), &settings);
+    let status = |agent: &Agent, token: &str, name: &str| {
+        wait_for_tokens(agent);
+        let body = service(name, &directory.path().join(name)).to_string();
+        ask(agent, token, "PUT", "/v1/agent/service/register", &body).status
+    };
+
+    let agent = Agent::start_build(&released, &options);
+    assert_eq!(status(&agent, "", "stored"), 200);
+    agent.end(Signal::TERM);
+
+    let agent = Agent::start(&options);
+    assert_eq!(
+        [("", "stored"), ("", "new"), (ROOT, "new")].map(|(token, name)| status(&agent, token, name)),
+        [200, 403, 200]
+    );
 }
