@@ -60,7 +60,7 @@ INTENDED = [
         "Every request was allowed, although a guard was configured.",
     ),
     Intended(
-        r"lictor (validate|agent) with tls\.https\.verify_server_hostname=.*",
+        r"lictor (validate|agent) with tls\.(https|grpc)\.verify_server_hostname=.*",
         "is refused: .*move it to tls.internal_rpc.*",
         "The guard has no effect in this block, so any certificate could act as a server.",
     ),
