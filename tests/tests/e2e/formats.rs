@@ -90,7 +90,9 @@ fn token_with_unparsable_rules_grants_nothing_and_is_logged_once() {
 fn stored_rules_with_unknown_keywords_keep_their_meaning_and_are_logged_once() {
     let directory = tempfile::tempdir().unwrap();
     unpack("ignored-rules", directory.path());
-    let access = json!({ "acl_datacenter": "dc1", "acl_master_token": "root", "acl_enforce_version_8": false, "acl_default_policy": "allow" });
+    let access = json!({
+        "acl_datacenter": "dc1", "acl_master_token": "root", "acl_enforce_version_8": false, "acl_default_policy": "allow"
+    });
     std::fs::write(directory.path().join("acl.json"), access.to_string()).unwrap();
     let mut options = server_options(directory.path());
     options.push(format!("-config-file={}", directory.path().join("acl.json").display()));
