@@ -81,6 +81,13 @@ impl Cluster {
     }
 }
 
+/// Returns whether a server's log rules out its membership. A server from before a recovery decides that itself.
+pub(crate) fn has_other_log(server: &Member, gossip: &Gossip) -> bool {
+    let parent = gossip.member(gossip.name().as_str()).and_then(|us| us.tags.get(PARENT_LOG_TAG));
+    let has_parent = parent.is_some() && parent == server.tags.get(LOG_ID_TAG);
+    !has_parent && !Cluster::of_local(gossip).accepts_server(Cluster::of(&server.tags))
+}
+
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.datacenter {

@@ -21,7 +21,7 @@ use crate::protocol::{Protocol, REMEDY};
 use crate::trust::Rejection;
 
 pub use cluster::LOG_ID_TAG;
-pub(crate) use cluster::{Cluster, LABEL_TAGS, PARENT_LOG_TAG, prevailing_log};
+pub(crate) use cluster::{Cluster, LABEL_TAGS, PARENT_LOG_TAG, has_other_log, prevailing_log};
 pub use log::LogId;
 pub(crate) use log::{LOG_ID_FILE, LogIdFile, LogIdentity, LogOrigin, PROMISE_FILE, SnapshotId};
 

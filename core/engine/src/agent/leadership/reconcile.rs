@@ -28,7 +28,7 @@ use crate::case::{same_name, without_case};
 use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
-use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
+use crate::identity::{LOG_ID_TAG, has_other_log};
 use crate::peers::floor::is_too_old;
 use crate::peers::link::Author;
 use crate::peers::pool_view::UNSEEN_GRACE;
@@ -533,13 +533,6 @@ fn lacks_verified_name(server: &Member, gossip: &Gossip) -> bool {
 fn is_untrusted(server: &Member, gossip: &Gossip) -> bool {
     let is_closed = gossip.member(gossip.name().as_str()).is_some_and(|us| us.tags.contains_key(CLOSED_TAG));
     is_closed && !server.tags.contains_key(LOG_ID_TAG)
-}
-
-/// Returns whether a server's log rules out its membership. A server from before a recovery decides that itself.
-fn has_other_log(server: &Member, gossip: &Gossip) -> bool {
-    let parent = gossip.member(gossip.name().as_str()).and_then(|us| us.tags.get(PARENT_LOG_TAG));
-    let has_parent = parent.is_some() && parent == server.tags.get(LOG_ID_TAG);
-    !has_parent && !Cluster::of_local(gossip).accepts_server(Cluster::of(&server.tags))
 }
 
 /// Returns whether a raft member has recently responded to this leader.

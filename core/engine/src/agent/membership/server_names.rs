@@ -26,6 +26,7 @@ use crate::config::Config;
 use crate::disk::file::{FileName, JobOutcome};
 use crate::gossip::{Member, Status};
 use crate::id::{Index, PeerId, Term};
+use crate::identity::has_other_log;
 use crate::io::{NameSettings, Output};
 use crate::peers::server_info::{NameReport, NameState, ServerInfo};
 use crate::raft::Configuration;
@@ -208,6 +209,7 @@ impl Membership {
         let may_return = |server: &ServerInfo| server.status != Status::Left || !is_complete;
         self.gossip
             .listed_members()
+            .filter(|member| !has_other_log(member, &self.gossip))
             .filter(|member| ServerInfo::of(member, &config.datacenter).is_some_and(|server| may_return(&server)))
             .all(has_name)
     }
