@@ -44,6 +44,8 @@ impl Browser {
             found.ok_or("node is missing, or playwright-core and axe-core are not on the NODE_PATH"),
         )?;
         let net = Net::require(1)?;
+        // Chromium aborts its requests when an interface changes.
+        net.node(0).wait_for_link();
         let mut command = net.node(0).command("node");
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/browser/driver.js"));
         command.arg(chromium).arg(TIMEOUT.as_millis().to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -33,6 +33,14 @@ impl Namespace {
         command
     }
 
+    /// Waits until the kernel has announced that `eth0` runs, which can take a second. The interface then stays unchanged.
+    pub fn wait_for_link(&self) {
+        until("the interface runs", || {
+            let listed = Command::new("ip").args(["-n", &self.name, "link", "show", "eth0"]).output().ok()?;
+            String::from_utf8_lossy(&listed.stdout).contains("state UP").then_some(())
+        });
+    }
+
     /// Runs `act` in this namespace. Sockets that `act` creates stay in the namespace afterwards.
     ///
     /// # Panics
@@ -110,6 +118,8 @@ impl Net {
             net.on_switch(&["link", "set", &port, "master", SIDES[0], "up"])?;
             ip(&["-n", &node.name, "link", "set", "lo", "up"])?;
             ip(&["-n", &node.name, "addr", "add", &address, "dev", "eth0"])?;
+            // A link-local IPv6 address would appear a second or two later, in the middle of a test.
+            ip(&["-n", &node.name, "link", "set", "eth0", "addrgenmode", "none"])?;
             ip(&["-n", &node.name, "link", "set", "eth0", "up"])?;
         }
         Ok(net)

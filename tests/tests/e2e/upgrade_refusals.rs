@@ -94,6 +94,7 @@ fn public_peers_need_a_list_and_keep_their_addresses() {
     machines.iter_mut().for_each(|machine| machine.start_build(&released));
     machines[1].write("old");
     machines[0].wait_for_file("agent/members", "n1");
+    machines[1].wait_for_file("agent/members", "n0");
 
     for (machine, peer) in machines.iter_mut().zip(public.iter().rev()) {
         machine.assert_refused(&format!("the peer at {peer} would now be refused"));
@@ -135,9 +136,9 @@ fn servers_under_default_deny_enable_a_key_in_steps() {
     }
     servers[0].write("old");
 
-    // The log alone shows that this server has a peer.
-    servers[0].wait_for_file("agent/log", "");
+    // The log's mark alone shows that this server has a peer. The mark is written shortly after the log.
     servers[0].set(&json!({ "bootstrap_expect": null }));
+    until("the mark shows the peer", || (!servers[0].is_valid()).then_some(()));
     servers[0].assert_refused("any host could join as a server");
 
     let key = "pUqJrVyVRj5jsiYEkM/tFQ==";
