@@ -7,7 +7,7 @@ use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, Respo
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption};
 use hickory_proto::rr::{DNSClass, Name, RData, Record as WireRecord, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder, BinEncodable};
-use lictor_core::dns::{Answer, Code, Data, Kind, Question, Record};
+use lictor_core::dns::{Answer, Code, Data, Kind, Question, Record, name_from_labels};
 
 use super::Options;
 use super::writer::{HEADER_BYTES, MIN_RECORD_BYTES, Section, Soa, Writer};
@@ -70,8 +70,7 @@ impl Request {
     }
 
     fn name(&self) -> String {
-        let name = self.0.queries.first().map_or_default(|query| query.name.to_ascii());
-        name.trim_end_matches('.').to_owned()
+        self.0.queries.first().map_or_default(|query| name_from_labels(query.name.iter()))
     }
 
     /// Returns the EDNS Client Subnet option (RFC 7871). A resolver uses this option to identify the network of the

@@ -27,6 +27,25 @@ fn refusal(bytes: &[u8]) -> Option<ResponseCode> {
 }
 
 #[test]
+fn labels_are_looked_up_and_answered_as_they_are() {
+    for (label, expected) in
+        [("stage=live", "stage=live"), ("a b:c\\", "a b:c\\"), ("größe", "größe"), ("a.b", "a\u{fffd}b")]
+    {
+        let name = Name::from_labels([label, "web", "service", "consul"].map(str::as_bytes)).unwrap();
+        let mut message = Message::new(7, MessageType::Query, OpCode::Query);
+        message.add_query(Query::query(name.clone(), RecordType::A));
+        let request = Request::parse(&message.to_vec().unwrap()).unwrap();
+        let asked = request.question([127, 0, 0, 1].into(), 0).name;
+        assert_eq!(asked, format!("{expected}.web.service.consul"));
+
+        let answers = vec![Record { name: asked, ttl: 0, data: Data::A([10, 0, 0, 1].into()) }];
+        let answer = Answer { answers, ..Answer::default() };
+        let response = parsed(&request.answered(&answer, &Options::default(), Soa::default(), Transport::Udp));
+        assert_eq!(response.answers[0].name, name);
+    }
+}
+
+#[test]
 fn invalid_query_is_rejected_or_dropped() {
     let whole = question("web.service.consul.", RecordType::A).to_vec().unwrap();
     assert!(Request::parse(&whole).is_ok());

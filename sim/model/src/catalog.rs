@@ -2,6 +2,7 @@
 //! affects, the model compares each topic's data before and after the write.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -93,6 +94,12 @@ impl NodeRows {
         }
         parts
     }
+}
+
+/// Returns the IP address that a registered address stands for. The IPv6 notation of an IPv4 address stands for the latter.
+#[must_use]
+pub fn ip_of(address: &str) -> Option<IpAddr> {
+    Some(address.parse::<IpAddr>().ok()?.to_canonical())
 }
 
 /// Compares two names, ignoring case.

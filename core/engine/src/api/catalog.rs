@@ -16,6 +16,12 @@ use crate::time::Duration;
 /// Metadata that users attach to nodes and services.
 pub type Meta = BTreeMap<String, String>;
 
+/// Returns the IP address in a node's or service's address, or `None` for a host name. An IPv4-mapped IPv6 address such as
+/// `::ffff:192.0.2.7` counts as its IPv4 address.
+pub(crate) fn ip_in(address: &str) -> Option<IpAddr> {
+    address.parse().ok().map(|ip: IpAddr| ip.to_canonical())
+}
+
 /// A node of the catalog, registered by its agent or by any other client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {

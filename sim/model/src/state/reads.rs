@@ -16,7 +16,7 @@ use lictor_core::time::Duration;
 use uuid::Uuid;
 
 use super::State;
-use crate::catalog::{NodeRows, same_name};
+use crate::catalog::{NodeRows, ip_of, same_name};
 use crate::history::Reader;
 
 /// The `changed` index of a result that never blocks.
@@ -261,7 +261,7 @@ impl State {
                 self.of_topic(&CatalogTopic::Node(Name::of(name)), Response::NodeServices(Read::new(found)))
             }
             catalog::Request::At { address, .. } => {
-                let found = catalog.services().filter(|(_, service)| service.address.parse() == Ok(*address));
+                let found = catalog.services().filter(|(_, service)| ip_of(&service.address) == Some(*address));
                 let index = catalog.changed.max(Index(1));
                 self.result(index, index, Response::Instances(Read::new(found.map(instance).collect())))
             }

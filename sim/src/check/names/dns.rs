@@ -10,6 +10,7 @@ use lictor_core::api::health::Instance;
 use lictor_core::api::{Error, Reply, Response};
 use lictor_core::dns::{Answer, Code, Data, Kind, Options, Question, Record};
 use lictor_model::State;
+use lictor_model::catalog::ip_of;
 
 use super::catalog::{translate, translate_node};
 use super::{has_tag, instances_of, is_healthy};
@@ -190,7 +191,7 @@ impl Judge<'_> {
                 Expected { is_ordered: true, ..expected }
             }
             Subject::Reverse(address) => {
-                let nodes = state.nodes().filter(|node| node.address.parse() == Ok(*address));
+                let nodes = state.nodes().filter(|node| ip_of(&node.address) == Some(*address));
                 self.pointers(nodes.map(|node| self.name_in(datacenter, "node", &node.name)).collect())?
             }
         })
@@ -202,7 +203,7 @@ impl Judge<'_> {
             Subject::Udp(service) => return self.service(state, service, None),
             Subject::Reverse(address) => {
                 let mut instances = instances_of(state, None);
-                instances.retain(|instance| instance.service.address.parse() == Ok(*address));
+                instances.retain(|instance| ip_of(&instance.service.address) == Some(*address));
                 let name = |it: &Instance| self.name_in(&self.asked.datacenter, "service", &it.service.name);
                 let unknown = || Expected { is_elsewhere: true, ..Expected::empty(Code::NoSuchName) };
                 return self.pointers(instances.iter().map(name).collect()).unwrap_or_else(unknown);
@@ -281,22 +282,19 @@ impl Judge<'_> {
         let mut expected = Expected::default();
         for Instance { node, service, checks } in instances {
             let hex = |octets: &[u8]| octets.iter().map(|octet| format!("{octet:02x}")).collect::<Vec<_>>().concat();
-            let at = |octets: &[u8]| (self.name_in(datacenter, "addr", &hex(octets)), vec![service.address.clone()]);
-            let (target, addresses) = match service.address.parse::<IpAddr>() {
-                Ok(IpAddr::V4(address)) => at(&address.octets()),
-                Ok(IpAddr::V6(address)) => at(&address.octets()),
-                Err(_) if service.address.is_empty() => {
-                    (self.name_in(datacenter, "node", &node.name), node_addresses(node, self.network(datacenter)))
+            let node_name = self.name_in(datacenter, "node", &node.name);
+            let address = if service.address.is_empty() { &node.address } else { &service.address };
+            let at = |octets: &[u8]| (self.name_in(datacenter, "addr", &hex(octets)), vec![address.clone()]);
+            let (target, addresses) = match ip_of(address) {
+                _ if service.address.is_empty() && is_host_name(&node_name) => {
+                    (node_name, node_addresses(node, self.network(datacenter)))
                 }
-                Err(_) => (service.address.trim_end_matches('.').to_owned(), Vec::new()),
+                Some(IpAddr::V4(address)) => at(&address.octets()),
+                Some(IpAddr::V6(address)) => at(&address.octets()),
+                None => (address.trim_end_matches('.').to_owned(), Vec::new()),
             };
-            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-            let is_label = |label: &str| {
-                (1..=63).contains(&label.len())
-                    && !label.starts_with('-')
-                    && label.strip_prefix('*').unwrap_or(label).bytes().all(is_allowed)
-            };
-            if target.len() > 253 || !target.split('.').all(is_label) {
+            // No client could reach an instance whose address is neither an IP address nor a host name.
+            if !is_host_name(&target) {
                 continue;
             }
             let warns = checks.iter().any(|check| check.status == "warning");
@@ -343,6 +341,16 @@ impl Judge<'_> {
     }
 }
 
+fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && !label.starts_with('-')
+            && label.strip_prefix('*').unwrap_or(label).bytes().all(is_allowed)
+    };
+    name.len() <= 253 && name.split('.').all(is_label)
+}
+
 const fn exists(does: bool) -> Code {
     if does { Code::Found } else { Code::NoSuchName }
 }
@@ -377,8 +385,12 @@ fn instance_addresses(Instance { node, service, .. }: &Instance, network: &str) 
 /// Returns the records for a host. These are the host's first IPv4 address and first IPv6 address, or a `CNAME` if the
 /// host has no IP address.
 fn host(name: &str, ttl: u32, addresses: &[String], kind: Kind) -> Vec<Record> {
-    let v4 = addresses.iter().find_map(|address| address.parse().ok()).map(Data::A);
-    let v6 = addresses.iter().find_map(|address| address.parse().ok()).map(Data::Aaaa);
+    let records = addresses.iter().filter_map(|address| ip_of(address)).map(|ip| match ip {
+        IpAddr::V4(ip) => Data::A(ip),
+        IpAddr::V6(ip) => Data::Aaaa(ip),
+    });
+    let v4 = records.clone().find(|data| matches!(data, Data::A(_)));
+    let v6 = records.clone().find(|data| matches!(data, Data::Aaaa(_)));
     let alias = addresses.iter().find(|address| !address.is_empty() && v4.is_none() && v6.is_none());
     let alias = alias.map(|alias| Data::Cname(alias.trim_end_matches('.').to_owned()));
     let data = match kind {

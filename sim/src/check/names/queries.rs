@@ -8,6 +8,7 @@ use lictor_core::api::prepared::{ExecutedQuery, Query, Request, Service};
 use lictor_core::api::{self, Error, Reply, Response};
 use lictor_core::case::same_name;
 use lictor_model::State;
+use lictor_model::catalog::ip_of;
 
 use super::{has_tag, instances_of, is_healthy};
 use crate::check::CheckOutcome;
@@ -179,7 +180,7 @@ impl Execution<'_> {
         if actual.len() != count || expected.iter().filter(|instance| actual.contains(instance)).count() != count {
             return false;
         }
-        let at_client = || state.nodes().find(|node| self.client.is_some() && node.address.parse().ok() == self.client);
+        let at_client = || state.nodes().find(|node| self.client.is_some() && ip_of(&node.address) == self.client);
         let origin = match self.near.filter(|near| !near.is_empty()).unwrap_or(&lookup.near) {
             "_agent" => self.agent,
             "_ip" => at_client().map_or("", |node| node.name.as_str()),

@@ -103,8 +103,8 @@ impl<T: From<Query> + Send + 'static> Server<T> {
                 .to_vec()
                 .ok();
         };
-        let name = query.name.to_ascii().trim_end_matches('.').to_owned();
-        let line = format!("DNS {} {name}", query.query_type);
+        let name = dns::name_from_labels(query.name.iter());
+        let line = format!("DNS {} {}", query.query_type, name.escape_debug());
         let options = dns::Options::default();
         let mut lookup = dns::look_up(&options, Question { name, kind: kind(query.query_type), time: 1, client: None });
         loop {
@@ -169,7 +169,7 @@ fn encode(request: &Message, mut answer: Answer, is_udp: bool) -> Option<Vec<u8>
 }
 
 fn record(record: &dns::Record) -> Option<Record> {
-    let name = |text: &str| Name::from_ascii(format!("{text}.")).ok();
+    let name = |text: &str| Name::from_labels(text.split('.').map(str::as_bytes)).ok();
     let data = match &record.data {
         Data::A(ip) => RData::A((*ip).into()),
         Data::Aaaa(ip) => RData::AAAA((*ip).into()),

@@ -23,7 +23,7 @@ use crate::workload::existing;
 /// Nodes that have no agent. The last name is not valid in DNS.
 const NODES: [&str; 5] = ["ext-a", "ext-b", "Ext-C", "ext-d.rack", "ext-e f"];
 
-const IPS: [&str; 5] = ["198.51.100.1", "198.51.100.2", "198.51.100.3", "2001:db8::1", "2001:db8::2"];
+const IPS: [&str; 5] = ["198.51.100.1", "198.51.100.2", "::ffff:198.51.100.3", "2001:db8::1", "2001:db8::2"];
 const HOSTS: [&str; 3] = ["one.example.org", "two.example.org.", "-invalid.example.org"];
 
 /// The tagged addresses, each with its possible values.
@@ -95,7 +95,7 @@ impl Draw<'_> {
     }
 
     pub(super) fn ip(&mut self) -> IpAddr {
-        self.text(&IPS).parse().expect("all of `IPS` should be IP addresses")
+        self.text(&IPS).parse::<IpAddr>().expect("all of `IPS` should be IP addresses").to_canonical()
     }
 
     /// Returns the name of an external node or an agent, or a name that matches no node.

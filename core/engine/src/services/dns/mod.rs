@@ -33,7 +33,7 @@ use crate::time::Duration;
 pub use caching::Caching;
 pub use following::Following;
 use name::Subject;
-pub use name::is_valid;
+pub use name::{is_valid, name_from_labels};
 pub use own_name::OwnName;
 use records::Records;
 

@@ -70,6 +70,13 @@ impl Subject {
     }
 }
 
+/// Returns the [name](Question::name) that the labels of a query spell. A label may contain any character, as a tag or a
+/// service's name does. A dot within a label becomes U+FFFD, like a byte that is not UTF-8, so it separates nothing.
+pub fn name_from_labels<'a>(labels: impl Iterator<Item = &'a [u8]>) -> String {
+    let labels: Vec<String> = labels.map(|label| String::from_utf8_lossy(label).replace('.', "\u{fffd}")).collect();
+    labels.join(".")
+}
+
 /// Returns the cluster domain that contains `name`. If both the domain and the alternative domain match, returns the
 /// longer one.
 pub(super) fn domain_of<'a>(options: &'a Options, name: &str) -> Option<&'a str> {
@@ -97,7 +104,7 @@ fn strip_domain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
 pub(super) fn parse(options: &Options, question: &Question) -> Option<(Subject, Option<String>)> {
     let name = question.name.to_ascii_lowercase();
     if let Some(address) = reverse(&name) {
-        return Some((Subject::Reverse(address), None));
+        return Some((Subject::Reverse(address.to_canonical()), None));
     }
     let rest = strip_domain(&name, domain_of(options, &name)?)?;
     if rest.is_empty() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::name::{domain_of, is_valid, label_of};
 use super::{Answer, Code, Data, Kind, Options, Question, Record};
-use crate::api::catalog::{self, Check, Node};
+use crate::api::catalog::{self, Check, Node, ip_in};
 use crate::api::health::{CRITICAL, Instance, WARNING};
 use crate::rng::Rng;
 use crate::time::Duration;
@@ -185,13 +185,9 @@ impl<'a> Records<'a> {
                 break;
             }
             let port = u16::try_from(instance.service.port).unwrap_or_default();
-            let own = Some(&instance.service.address).filter(|own| !own.is_empty());
-            let (target, host) = match own.map(|own| own.parse::<IpAddr>()) {
-                None => (self.name_of(&instance.node.name), self.host_of_node(&instance.node)),
-                Some(Ok(ip)) => {
-                    (format!("{}.addr.{}.{}", label_of(ip), self.datacenter, self.domain()), Host::from(ip))
-                }
-                Some(Err(_)) => (instance.service.address.trim_end_matches('.').to_owned(), Host::default()),
+            let (target, host) = match instance.service.address.as_str() {
+                "" => self.target_of_node(&instance.node),
+                address => self.target_at(address),
             };
             if !is_valid(&target) || !seen.insert((target.clone(), port)) {
                 continue;
@@ -206,25 +202,37 @@ impl<'a> Records<'a> {
         Answer { additionals, ..self.found(answers) }
     }
 
+    /// Returns the name under which an SRV or NS record refers to a node, and the addresses of that name. A node whose name
+    /// is not a host name is referred to by its address.
+    fn target_of_node<'b>(&self, node: &'b Node) -> (String, Host<'b>) {
+        let name = self.name_of(&node.name);
+        if is_valid(&name) { (name, self.host_of_node(node)) } else { self.target_at(&node.address) }
+    }
+
+    /// Returns a name that resolves to a registered address, and the addresses of that name as far as they are known.
+    fn target_at(&self, address: &str) -> (String, Host<'static>) {
+        match ip_in(address) {
+            Some(ip) => (format!("{}.addr.{}.{}", label_of(ip), self.datacenter, self.domain()), Host::from(ip)),
+            None => (address.trim_end_matches('.').to_owned(), Host::default()),
+        }
+    }
+
     /// Returns an answer with NS records, which name the cluster's servers as the zone's name servers.
     pub(super) fn servers(&self, servers: &[catalog::Instance]) -> Answer {
         let ttl = self.options.node_ttl;
-        let servers =
-            || servers.iter().take(MAX_NAME_SERVERS).map(|server| (self.name_of(&server.node.name), &server.node));
+        let servers = || servers.iter().take(MAX_NAME_SERVERS).map(|server| self.target_of_node(&server.node));
         let mut answers: Vec<Record> =
             servers().map(|(name, _)| self.record(&self.question.name, ttl, Data::Ns(name))).collect();
         if self.question.kind == Kind::Any {
             answers.push(self.soa_record());
         }
-        let addresses =
-            |(name, node): (String, &Arc<Node>)| self.of_host(&name, &self.host_of_node(node), ttl, Kind::Any);
-        let additionals = servers().flat_map(addresses).collect();
+        let additionals = servers().flat_map(|(name, host)| self.of_host(&name, &host, ttl, Kind::Any)).collect();
         Answer { additionals, ..self.found(answers) }
     }
 
     /// Returns the answer to a reverse lookup, listing the nodes that have `address`. Returns `None` if there are none.
     pub(super) fn nodes_at(&self, address: IpAddr, nodes: &[Arc<Node>]) -> Option<Answer> {
-        let nodes = nodes.iter().filter(|node| node.address.parse() == Ok(address));
+        let nodes = nodes.iter().filter(|node| ip_in(&node.address) == Some(address));
         self.names(nodes.map(|node| self.name_of(&node.name)))
     }
 
@@ -273,7 +281,7 @@ impl<'a> Host<'a> {
     /// Adds a registered address or host name, unless the host already has a value of the same kind.
     fn add(&mut self, address: &'a str) {
         let name = Some(address.trim_end_matches('.')).filter(|name| !name.is_empty());
-        *self = self.or(address.parse::<IpAddr>().map_or(Self { name, ..Self::default() }, Self::from));
+        *self = self.or(ip_in(address).map_or(Self { name, ..Self::default() }, Self::from));
     }
 
     /// Merges two hosts. Each field comes from `self` if it is set there, and from `other` otherwise.

@@ -288,6 +288,17 @@ fn hosts_have_an_address_of_each_family() {
 }
 
 #[test]
+fn mapped_address_counts_as_ipv4() {
+    let ask = |kind| {
+        let instances = vec![instance(1, "::ffff:192.0.2.7", PASSING)];
+        data(&answer("web.service.consul", kind, Ok(Response::HealthOf(read(instances)))))
+    };
+    assert_eq!(ask(Kind::A), [Data::A([192, 0, 2, 7].into())]);
+    assert_eq!(ask(Kind::Aaaa), []);
+    assert_eq!(ask(Kind::Srv), [Data::Srv { weight: 1, port: 80, target: "c0000207.addr.dc1.consul".into() }]);
+}
+
+#[test]
 fn targets_are_resolved_until_the_answer_is_complete() {
     let record = |name: &str, data| Record { name: name.into(), ttl: 0, data };
     let alias = |name: &str, other: &str| record(name, Data::Cname(other.into()));
@@ -497,16 +508,15 @@ fn expected(kind: Kind, instances: &[Instance]) -> (BTreeSet<Data>, BTreeSet<(St
             continue;
         }
         let target = match (&data, service.address.is_empty()) {
-            (_, true) => format!("{}.node.dc1.consul", node.name),
+            (_, true) if !node.name.contains(' ') => format!("{}.node.dc1.consul", node.name),
             (Data::A(address), _) => format!("{:08x}.addr.dc1.consul", address.to_bits()),
             (Data::Aaaa(address), _) => format!("{:032x}.addr.dc1.consul", address.to_bits()),
-            _ => service.address.trim_end_matches('.').to_owned(),
+            (Data::Cname(name), _) => name.clone(),
+            _ => unreachable!("{data:?} is not the data of a host"),
         };
-        if !target.contains(' ') {
-            let port = service.port as u16;
-            answers.insert(Data::Srv { weight: 1, port, target: target.clone() });
-            hosts.extend(Some((target.clone(), data)).filter(|(_, data)| *data != Data::Cname(target)));
-        }
+        let port = service.port as u16;
+        answers.insert(Data::Srv { weight: 1, port, target: target.clone() });
+        hosts.extend(Some((target.clone(), data)).filter(|(_, data)| *data != Data::Cname(target)));
     }
     // Instances with only a host name are omitted if any instance has an IP address.
     let has_address = |Instance { node, service, checks }: &Instance| {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::resolve;
-use crate::api::catalog::{Filter, Meta, THIS_AGENT};
+use crate::api::catalog::{Filter, Meta, THIS_AGENT, ip_in};
 use crate::api::health::{self, CRITICAL, Instance, PASSING};
 use crate::api::prepared::{ExecutedQuery, Failover, Query, Service, THIS_CLIENT};
 use crate::api::{Error, Read, ReadOptions, Response};
@@ -161,7 +161,7 @@ pub(crate) fn shuffle(instances: &mut [Instance], rng: &mut Rng) {
 
 /// Returns the name of the node that has this address.
 fn node_at(store: &Store, address: IpAddr) -> Option<&str> {
-    store.nodes().find(|node| node.address.parse() == Ok(address)).map(|node| &*node.name)
+    store.nodes().find(|node| ip_in(&node.address) == Some(address)).map(|node| &*node.name)
 }
 
 /// Sorts instances by their distance from the node `near`. Instances without a known coordinate come last.

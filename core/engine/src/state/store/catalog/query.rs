@@ -159,7 +159,7 @@ impl Catalog {
     }
 
     fn instances_at(&self, address: IpAddr) -> Vec<Instance> {
-        let is_there = |service: &&Arc<Service>| service.address.parse() == Ok(address);
+        let is_there = |service: &&Arc<Service>| catalog::ip_in(&service.address) == Some(address);
         let of = |row: &Row| {
             let services = row.services.values().filter(is_there);
             let instances =
