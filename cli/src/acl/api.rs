@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::ser::{PrettyFormatter, Serializer};
 
-use super::{Outcome, print};
+use super::{Outcome, grants, print};
 use crate::client::{Client, Options};
 use crate::error::CommandError;
 use crate::format::Format;
 use crate::hint;
-use crate::line::printable_json;
+use crate::line::{one_line, printable_json};
 
 /// The length of a complete ID, which is a UUID.
 pub(super) const ID_CHARS: usize = 36;
@@ -70,9 +70,9 @@ impl One {
         let (api, id) = self.find(kind)?;
         let before = api.fetch(&id)?;
         let name = name.or_else(|| before.name.clone());
-        let mut record = if no_merge { Record::default() } else { before };
+        let mut record = if no_merge { Record::default() } else { before.clone() };
         record.name = name;
-        api.update(&id, &change(&api, record)?)
+        api.update(&id, &before, &change(&api, record)?)
     }
 }
 
@@ -107,9 +107,14 @@ impl Api {
         self.call(&failure, |acl| acl.create(self.kind, record)).map(|record| self.format_record(&record))
     }
 
-    pub(super) fn update(&self, id: &str, record: &Record) -> Outcome {
-        let failure = format!("Failed to update {} {id}", self.kind.name());
-        self.call(&failure, |acl| acl.update(self.kind, id, record)).map(|record| self.format_record(&record))
+    /// Replaces the record `before`, and names each grant that it has lost on standard error.
+    pub(super) fn update(&self, id: &str, before: &Record, record: &Record) -> Outcome {
+        let kind = self.kind.name();
+        let after = self.call(&format!("Failed to update {kind} {id}"), |acl| acl.update(self.kind, id, record))?;
+        for grant in grants::removed(before, &after) {
+            complain!("Removed from the {kind}: {}", one_line(&grant));
+        }
+        Ok(self.format_record(&after))
     }
 
     pub(super) fn fetch(&self, id: &str) -> Result<Record, CommandError> {

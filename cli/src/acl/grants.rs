@@ -45,6 +45,34 @@ impl Grants {
     }
 }
 
+/// Describes each grant that a token or role had `before` an update, and lacks `after` it.
+pub(super) fn removed(before: &Record, after: &Record) -> Vec<String> {
+    let mut removed = Vec::new();
+    for (kind, had, has) in [("policy", &before.policies, &after.policies), ("role", &before.roles, &after.roles)] {
+        let lost = had.iter().filter(|link| has.iter().all(|kept| kept.id != link.id));
+        removed.extend(lost.map(|link| format!("{kind} {}", link.name)));
+    }
+    for service in &before.service_identities {
+        // An empty list stands for all datacenters.
+        let covers = |kept: &ServiceIdentity| {
+            let has_each = service.datacenters.iter().all(|datacenter| kept.datacenters.contains(datacenter));
+            let is_as_wide = kept.datacenters.is_empty() || !service.datacenters.is_empty() && has_each;
+            kept.service_name == service.service_name && is_as_wide
+        };
+        if !after.service_identities.iter().any(covers) {
+            let datacenters = service.datacenters.join(",");
+            let scope = if datacenters.is_empty() { "all datacenters" } else { &datacenters };
+            removed.push(format!("service identity {} in {scope}", service.service_name));
+        }
+    }
+    let nodes = before.node_identities.iter().filter(|node| !after.node_identities.contains(node));
+    removed.extend(nodes.map(|node| format!("node identity {} in {}", node.node_name, node.datacenter)));
+    if before.accessor_id.is_some() && before.rules.is_some() && after.rules.is_none() {
+        removed.push("inline rules".to_owned());
+    }
+    removed
+}
+
 /// Parses `NAME` or `NAME:DC1,DC2`.
 pub(super) fn service_identity(given: &str) -> ServiceIdentity {
     match given.split_once(':') {

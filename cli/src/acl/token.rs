@@ -167,7 +167,9 @@ pub(super) fn run(command: Commands) -> Outcome {
         Commands::Create { common, rights, accessor, secret, local, expires_ttl } => {
             let api = Api::new(common, Kind::Token)?;
             let mut token = Record::default();
-            (token.accessor_id, token.secret_id, token.local) = (accessor, secret, Some(local));
+            token.accessor_id = accessor;
+            token.secret_id = secret;
+            token.local = Some(local);
             if let Some(ttl) = &expires_ttl {
                 token.set_expiration_ttl(ttl);
             }
@@ -191,7 +193,8 @@ pub(super) fn run(command: Commands) -> Outcome {
             upgrade_legacy,
         } => {
             let (api, id) = token.find()?;
-            let mut token = api.fetch(&id)?;
+            let before = api.fetch(&id)?;
+            let mut token = before.clone();
             if token.rules.take().is_some() && !upgrade_legacy {
                 return Err(CommandError(
                     "This is a legacy token, and the update would remove its inline rules. Use -upgrade-legacy to \
@@ -209,7 +212,7 @@ pub(super) fn run(command: Commands) -> Outcome {
                 token.node_identities.retain(|_| merge_node_identities || !appended.nodes.is_empty());
             }
             appended.add_to(&api, &mut token)?;
-            api.update(&id, &rights.apply_to(&api, token)?)
+            api.update(&id, &before, &rights.apply_to(&api, token)?)
         }
     }
 }

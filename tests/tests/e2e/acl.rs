@@ -326,6 +326,29 @@ fn read_only_token_gains_a_policy_and_shows_its_rules() {
 }
 
 #[test]
+fn token_update_names_the_grants_that_it_removes() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = start_single_server(directory.path(), ROOT);
+    wait_for_tokens(&agent);
+    let update = |options: &str| {
+        let words = format!("acl token update -id=anonymous {options}");
+        let output = run(&agent, ROOT, &words.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{words}: {}", said(&output));
+        let lines = String::from_utf8(output.stderr).unwrap();
+        lines.replace("Removed from the token: ", "").lines().map(str::to_owned).collect::<Vec<_>>()
+    };
+
+    let all =
+        "-policy-name=builtin/global-read-only -service-identity=web -service-identity=db:dc1 -node-identity=n:dc1";
+    assert_eq!(update(all), [""; 0]);
+    assert_eq!(update("-description=reader"), [""; 0]);
+    assert_eq!(
+        update("-service-identity=web:dc1 -service-identity=db:dc1,dc2"),
+        ["policy builtin/global-read-only", "service identity web in all datacenters", "node identity n in dc1"]
+    );
+}
+
+#[test]
 fn without_access_control_there_are_no_tokens() {
     let agent = Agent::dev();
     agent.wait_for_leader();
