@@ -98,8 +98,6 @@ pub struct Interpretation {
     pub start_join: Vec<String>,
     /// The addresses that the agent joins without retries, in other datacenters.
     pub start_join_wan: Vec<String>,
-    /// Whether a watch lacks a token of its own.
-    pub has_watch_without_token: bool,
     /// The timers of the SOA record.
     pub soa: Soa,
     /// Whether HTTPS clients need a certificate.
@@ -121,7 +119,6 @@ pub fn interpretation(paths: &[PathBuf], format: &str) -> Result<Interpretation,
         given_keys: plan.given.0.given_keys(),
         start_join: plan.start_join,
         start_join_wan: plan.wan.map_or_default(|wan| wan.start_join),
-        has_watch_without_token: plan.given.0.watches.iter().flatten().any(|watch| watch.token.is_none()),
         soa: plan.dns.soa,
         verifies_https: plan.tls.verify_clients,
         verifies_rpc: plan.tls.policy.verify_incoming,

@@ -33,7 +33,9 @@ impl Inputs {
         let mut files = files::read(&self.files, format)?;
         files.config = files.config.overlaid(self.secrets.read(&mut files.warnings)?);
         let fragments = files::read_hcl_fragments(&self.hcl)?;
-        let mut plan = Plan::of(self.merged(files.config, fragments.config))?;
+        let mut config = self.merged(files.config, fragments.config);
+        self.secrets.complete_watches(&mut config, &mut files.warnings)?;
+        let mut plan = Plan::of(config)?;
         plan.sources = sources.with_certificates(&plan.tls);
         plan.warnings.extend(files.warnings.into_iter().chain(fragments.warnings));
         Ok(plan)

@@ -106,10 +106,6 @@ pub(super) fn compare(theirs: &Value, ours: &Interpretation, report: &mut Report
         report.problem(KIND, &ambiguity.name, ambiguity.detail);
     }
     compare_acl(theirs, &ours.config.acl, report);
-    if ours.has_watch_without_token && theirs["ACLsEnabled"] == true {
-        let why = "a watch without a token uses acl.tokens.default, and never CONSUL_HTTP_TOKEN from the environment";
-        report.note(KIND, "watches", why);
-    }
 
     // Only Consul 1.12 and later have these fields, and let the narrower key turn the verification off.
     for (section, field, verifies) in

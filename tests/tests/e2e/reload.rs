@@ -172,6 +172,18 @@ fn output_of_a_watch_handler_goes_through_the_log() {
 }
 
 #[test]
+fn token_in_the_environment_applies_only_to_watches() {
+    let acl =
+        format!(r#"-hcl=acl {{ enabled = true default_policy = "deny" tokens {{ initial_management = "{ROOT}" }} }}"#);
+    let watch = r#"-hcl=watches = [{ type = "services", handler = "tr -d ' \\n'" }]"#;
+    let mut command = Command::new("env");
+    command.arg(format!("CONSUL_HTTP_TOKEN={ROOT}"));
+    let agent = Agent::start_by(command, &["-dev", &acl, watch]);
+    until("the services", || agent.output().contains("handler output: {\"consul\"").then_some(()));
+    assert_eq!(agent.get("/v1/catalog/services").json(), json!({}));
+}
+
+#[test]
 fn watch_without_a_token_follows_the_default_token() {
     let config = |default: &str| {
         let acl = json!({ "enabled": true, "default_policy": "deny", "tokens": { "initial_management": ROOT, "default": default } });

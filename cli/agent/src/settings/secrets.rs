@@ -17,6 +17,9 @@ const MAX_FILE_BYTES: u64 = 64 << 10;
 
 const GOSSIP_KEY: &str = "LICTOR_ENCRYPT";
 
+/// The token of watches that have none of their own. Handlers inherit this variable, as they do in Consul.
+const WATCH_TOKEN: &str = "CONSUL_HTTP_TOKEN";
+
 /// The accessor of a secret's setting.
 type Field = fn(&mut PartialConfig) -> &mut Option<String>;
 
@@ -35,7 +38,8 @@ const VARIABLES: [(&str, Field); 8] = [
 /// The secrets that the environment provides. Clones share the values that were last read from files.
 #[derive(Clone, Default)]
 pub(crate) struct Secrets {
-    secrets: Arc<[Secret]>,
+    secrets: Arc<[(Secret, Field)]>,
+    watch_token: Arc<Secret>,
     /// The names of variables that are probably misspelled.
     unknown: Vec<String>,
 }
@@ -47,9 +51,9 @@ impl fmt::Debug for Secrets {
 }
 
 /// The values of a variable and of its twin.
+#[derive(Default)]
 struct Secret {
     variable: &'static str,
-    field: Field,
     value: Option<OsString>,
     file: Option<PathBuf>,
     /// The secret that `file` had when it was last valid.
@@ -57,7 +61,7 @@ struct Secret {
 }
 
 impl Secrets {
-    /// Returns the names of all variables, including the twins.
+    /// Returns the names of all variables that stand for settings, including the twins.
     pub(crate) fn variables() -> impl Iterator<Item = String> {
         VARIABLES.into_iter().flat_map(|(variable, _)| [variable.to_owned(), twin(variable)])
     }
@@ -72,20 +76,27 @@ impl Secrets {
             .filter(|(_, value)| !value.as_encoded_bytes().trim_ascii().is_empty())
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
             .collect();
-        let secrets = VARIABLES.map(|(variable, field)| Secret {
+        let mut take = |variable| Secret {
             variable,
-            field,
             value: given.remove(variable),
             file: given.remove(&twin(variable)).map(PathBuf::from),
             last_read: Mutex::new(None),
-        });
+        };
+        let secrets = VARIABLES.map(|(variable, field)| (take(variable), field));
+        let mut watch_token = take(WATCH_TOKEN);
+        // The file takes precedence, as it does for the commands.
+        watch_token.value.take_if(|_| watch_token.file.is_some());
         let unknown = given.into_keys().filter(|name| name.starts_with("LICTOR_ACL_") || name.starts_with(GOSSIP_KEY));
-        Self { secrets: Arc::new(secrets), unknown: unknown.collect() }
+        Self { secrets: Arc::new(secrets), watch_token: Arc::new(watch_token), unknown: unknown.collect() }
     }
 
-    /// Returns the files that [`read`](Self::read) reads.
+    /// Returns the files that hold secrets.
     pub(crate) fn files(&self) -> impl Iterator<Item = PathBuf> {
-        self.secrets.iter().filter_map(|secret| secret.file.clone())
+        self.secrets
+            .iter()
+            .map(|(secret, _)| secret)
+            .chain([&*self.watch_token])
+            .filter_map(|secret| secret.file.clone())
     }
 
     /// Returns the secrets as settings. A file that has become unusable keeps its previous value, with a warning. No
@@ -98,7 +109,7 @@ impl Secrets {
             ));
         }
         let mut config = PartialConfig::default();
-        for secret in self.secrets.iter() {
+        for (secret, field) in self.secrets.iter() {
             let value = secret.read(warnings)?;
             if value
                 .as_ref()
@@ -106,9 +117,24 @@ impl Secrets {
             {
                 warnings.push(format!("the quotes around the secret of {} count as part of it", secret.variable));
             }
-            *(secret.field)(&mut config) = value;
+            *field(&mut config) = value;
         }
         Ok(config)
+    }
+
+    /// Gives the environment's token to the watches that have none. Reads the variable only if there is such a watch.
+    pub(crate) fn complete_watches(
+        &self,
+        config: &mut PartialConfig,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), String> {
+        let mut watches = config.watches.iter_mut().flatten().filter(|watch| watch.token.is_none()).peekable();
+        if watches.peek().is_some() {
+            let token =
+                self.watch_token.read(warnings).map_err(|why| format!("cannot read the token for watches: {why}"))?;
+            watches.for_each(|watch| watch.token.clone_from(&token));
+        }
+        Ok(())
     }
 }
 
@@ -188,6 +214,27 @@ mod tests {
             assert_eq!(secrets(&[(&variable, &format!("{value}\n"))]).read(&mut Vec::new()), Ok(expected));
             assert!(page.contains(&format!("`{variable}`")), "{variable} is not documented");
         }
+    }
+
+    #[test]
+    fn watch_takes_its_own_token_then_the_file_then_the_variable() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), "from-file\n").unwrap();
+        let token_of = |own: &str, variables: &[(&str, &str)]| {
+            let text = format!(r#"watches = [{{ type = "nodes", handler = "cat", token = "{own}" }}]"#);
+            let mut config = crate::settings::files::read_hcl_fragments(&[text]).unwrap().config;
+            let completed = secrets(variables).complete_watches(&mut config, &mut Vec::new());
+            completed.map(|()| config.watches.unwrap().remove(0).token.unwrap_or_default())
+        };
+        let variable = ("CONSUL_HTTP_TOKEN", "from-variable");
+        let twin = ("CONSUL_HTTP_TOKEN_FILE", file.path().to_str().unwrap());
+        let missing = ("CONSUL_HTTP_TOKEN_FILE", "/nonexistent");
+        assert_eq!(token_of("own", &[variable, missing]).unwrap(), "own");
+        assert_eq!(token_of("", &[variable, twin]).unwrap(), "from-file");
+        assert_eq!(token_of("", &[variable]).unwrap(), "from-variable");
+        assert_eq!(token_of("", &[]).unwrap(), "");
+        assert!(token_of("", &[missing]).unwrap_err().contains("CONSUL_HTTP_TOKEN_FILE"));
+        assert_eq!(secrets(&[variable, missing]).read(&mut Vec::new()), Ok(PartialConfig::default()));
     }
 
     #[test]
