@@ -397,7 +397,8 @@ mod tests {
 
     #[test]
     fn blocks_that_still_record_every_request_only_warn() {
-        let (own, default) = ("/a", "/data/audit.json");
+        let own = "/a";
+        let default = "/data/audit.json";
         for (audit, path, warning) in [
             (json!({ "enabled": true }), default, "written to /data/audit.json"),
             (json!({ "enabled": true, "rpc_enabled": true }), default, "requests between agents are not recorded"),

@@ -121,7 +121,8 @@ impl Checker for Verification {
 
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
-        let (decided, enforced) = (agent.verified_datacenters(), &world.hosts[host].verified);
+        let decided = agent.verified_datacenters();
+        let enforced = &world.hosts[host].verified;
         require!(
             decided == enforced,
             "server-names/driver-informed",

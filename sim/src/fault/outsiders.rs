@@ -60,7 +60,8 @@ impl Fault for Outsider {
 
 /// Returns the outsider's messages to the agent on `host`, or `None` if none would reach that agent.
 fn inputs(world: &World, host: usize) -> Option<Vec<Input>> {
-    let (agent, config) = (world.agent(host)?, &world.hosts[host].config);
+    let agent = world.agent(host)?;
+    let config = &world.hosts[host].config;
     let is_listed = !config.networks.lan.is_empty();
     if !is_listed && agent.gossip().encryption().is_some() {
         // The driver refuses a connection without the key.
@@ -81,7 +82,8 @@ fn inputs(world: &World, host: usize) -> Option<Vec<Input>> {
     let put = kv::Request::Put { key: OUTSIDER.into(), value: Bytes::new(), flags: 0, mode: kv::PutMode::Set };
     let write = Forward { id: CallId(1), origin: 1, term, run: 0, call: Call::new(put) };
     let packet = |body| {
-        let (cluster, knows) = (cluster_tag(&config.datacenter), config.protocol);
+        let cluster = cluster_tag(&config.datacenter);
+        let knows = config.protocol;
         let envelope = Envelope { from: OUTSIDER_ID, to: config.id, address, cluster, body, knows, reads: knows };
         Input::Packet(Packet::from(envelope).received_from(address.ip()))
     };

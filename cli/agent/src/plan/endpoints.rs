@@ -110,7 +110,8 @@ fn https_addresses(
         return Ok(https);
     }
 
-    let (has_certificate, has_key) = (tls.https_files.cert_file.is_some(), tls.https_files.key_file.is_some());
+    let has_certificate = tls.https_files.cert_file.is_some();
+    let has_key = tls.https_files.key_file.is_some();
     if has_certificate && has_key || tls.requested_names.is_some() {
         return Ok(https);
     }

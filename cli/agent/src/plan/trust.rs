@@ -57,7 +57,8 @@ impl Plan {
     /// Fails if an agent would begin to advertise a public address although its peers accept only private ones. An agent
     /// that may have had such an address before keeps it, and gets a warning.
     pub(crate) fn check_advertised(&self, warnings: &mut Vec<String>) -> Result<(), String> {
-        let (config, trust) = (self.planned_config(), self.trust());
+        let config = self.planned_config();
+        let trust = self.trust();
         let lan = [config.gossip.address, config.address].map(|address| (Pool::Lan, address.ip()));
         let wan = config.wan.map(|wan| (Pool::Wan, wan.address.ip()));
         let is_public = |(pool, ip): &(Pool, IpAddr)| trust.check_address(*pool, *ip) == Err(Rejection::Public(*pool));

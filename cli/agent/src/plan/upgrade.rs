@@ -62,7 +62,8 @@ fn empty_client_addr(plan: &Plan) -> Option<String> {
 /// Finds a known peer that the agent would ignore. The operator may use a list to exclude a peer, unless the peer is a live
 /// server of this datacenter.
 fn refused_peer(plan: &Plan) -> Option<String> {
-    let (directory, trust) = (&plan.directory, plan.trust());
+    let directory = &plan.directory;
+    let trust = plan.trust();
     let lan_joins = addresses(&plan.core.gossip.retry_join).chain(addresses(&plan.start_join));
     let lan = directory.members.iter().copied().chain(lan_joins).map(|ip| (Pool::Lan, ip));
     let wan = plan.wan.iter().flat_map(|wan| {

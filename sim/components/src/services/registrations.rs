@@ -107,7 +107,8 @@ fn check_scripts_without_agent_rules(rng: &mut Rng) -> CheckOutcome {
     cluster.must(0, Request::RegisterService(service("web2", "web", Vec::new())))?;
     let mut registered = None;
     for _ in 0..8 {
-        let (token, owner) = (*rng.pick(&["", "", WEB, "root"]), *rng.pick(&["", "web2", "web2"]));
+        let token = *rng.pick(&["", "", WEB, "root"]);
+        let owner = *rng.pick(&["", "web2", "web2"]);
         let command = *rng.pick(&["true", "false", ""]);
         let mut check = ttl_check("script", "");
         owner.clone_into(&mut check.service_id);
