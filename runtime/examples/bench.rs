@@ -7,6 +7,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lictor_core::api::kv::{self, PutMode};
@@ -17,7 +18,8 @@ use lictor_core::id::PeerId;
 use lictor_core::raft::Configuration;
 use lictor_runtime::{CheckTls, DataDir, GossipSockets, Handle, Options, Runtime, Storage};
 
-const VALUE: &[u8] = &[b'v'; 64];
+/// The number of writes so far. Each value holds this number, because writing a key's current value changes nothing.
+static WRITES: AtomicU64 = AtomicU64::new(0);
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
@@ -101,7 +103,8 @@ async fn leader(servers: &[Runtime]) -> Handle {
 
 fn put(n: u64) -> Call {
     let key = format!("bench/{:04}", n % 1000).into();
-    Call::new(kv::Request::Put { key, value: VALUE.into(), flags: 0, mode: PutMode::Set })
+    let value = WRITES.fetch_add(1, Ordering::Relaxed).to_be_bytes().repeat(8).into();
+    Call::new(kv::Request::Put { key, value, flags: 0, mode: PutMode::Set })
 }
 
 fn get(n: u64, consistency: Consistency) -> Call {

@@ -12,7 +12,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lictor_core::api::kv::{self, PutMode};
@@ -140,8 +140,13 @@ fn put(n: u64, value: bytes::Bytes) -> Call {
     put_under(format!("bench/{n:08}"), value)
 }
 
+/// Returns a write whose value begins with a serial number, because writing a key's current value changes nothing.
 fn put_under(key: String, value: bytes::Bytes) -> Call {
-    Call::new(kv::Request::Put { key: key.into(), value, flags: 0, mode: PutMode::Set })
+    static WRITES: AtomicU64 = AtomicU64::new(0);
+    let serial = WRITES.fetch_add(1, Ordering::Relaxed).to_le_bytes();
+    let mut value = Vec::from(value);
+    value.iter_mut().zip(serial).for_each(|(byte, digit)| *byte = digit);
+    Call::new(kv::Request::Put { key: key.into(), value: value.into(), flags: 0, mode: PutMode::Set })
 }
 
 /// A set of running writers.

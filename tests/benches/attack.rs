@@ -195,7 +195,8 @@ fn measure(agent: &Agent, name: &str, seconds: u64) {
     let mut connection = None;
     agent.put("/v1/kv/small", b"value");
     while Instant::now() < until {
-        for (method, body, times) in [("GET", &b""[..], &mut gets), ("PUT", b"value", &mut puts)] {
+        let value = format!("{:05}", puts.len());
+        for (method, body, times) in [("GET", &b""[..], &mut gets), ("PUT", value.as_bytes(), &mut puts)] {
             let begun = Instant::now();
             let connected = connection.take().map_or_else(|| Http::connect(agent.address()), Ok);
             let answer = connected.and_then(|mut http| {

@@ -87,7 +87,7 @@ impl Cluster {
         for _ in 0..writes {
             self.calls += 1;
             let key = Bytes::from(format!("bench/{}", self.calls % 10_000));
-            let value = Bytes::from_static(&[7; 64]);
+            let value = Bytes::from(self.calls.to_be_bytes().repeat(8));
             let request = kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Set };
             self.inputs.push_back((
                 leader,

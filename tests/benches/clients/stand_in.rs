@@ -248,7 +248,8 @@ impl StandIn {
             Write::Held(_) if is_within(self.confirmed, HEARTBEAT) => {
                 let attempt = self.new_attempt(now);
                 self.write = Write::Sent(attempt);
-                let (key, value) = (format!("client/{}", self.number).into(), vec![b'x'; 128].into());
+                let key = format!("client/{}", self.number).into();
+                let value = format!("{:0128}", attempt.id.0).into();
                 self.forward(leader, attempt.id, kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Set });
                 attempt.due
             }

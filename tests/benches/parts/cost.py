@@ -27,23 +27,38 @@ from .programs import Program, Site, need, until
 KEYS, INSTANCES, WATCHERS = 10_000, 2_000, 50
 HTTPS_PORT = 8501
 GOSSIP_KEY = base64.b64encode(b"benchmark gossip").decode()
+SERIAL = b"#" * load.SERIAL_DIGITS
 LARGE_VALUE = bytes(range(256)) * 1024
 RULES = " ".join(f'{kind}_prefix "" {{ policy = "write" }}' for kind in ("key", "node", "service", "session"))
 
-# wrk builds the requests once. It replaces `@` in the path and in a JSON body with a number.
+# wrk builds the requests once. It replaces `@` in the path and in a JSON body with a number, and each SERIAL with the
+# serial number of the request.
 SCRIPT = """
-local requests, count, n = {}, 0, 0
+local requests, count, n, serial = {}, 0, 0, 0
+local function split(text, mark)
+  local parts, from = {}, 1
+  while true do
+    local at = text:find(mark, from, true)
+    parts[#parts + 1] = text:sub(from, (at or 0) - 1)
+    if not at then return parts end
+    from = at + #mark
+  end
+end
 init = function(arguments)
   local body = io.open(arguments[2], "rb"):read("*a")
   count = tonumber(arguments[3])
+  serial = tonumber(arguments[4])
   for number = 0, count - 1 do
     local own = count > 1 and body:gsub("@", number) or body
-    requests[number] = wrk.format(arguments[1], (wrk.path:gsub("@", number)), nil, #own > 0 and own or nil)
+    local text = wrk.format(arguments[1], (wrk.path:gsub("@", number)), nil, #own > 0 and own or nil)
+    requests[number] = split(text, arguments[5])
   end
 end
 request = function()
   n = (n + 7919) % count
-  return requests[n]
+  serial = serial + 1
+  local parts = requests[n]
+  return #parts == 1 and parts[1] or table.concat(parts, string.format("%.0f", serial))
 end
 """
 
@@ -91,7 +106,8 @@ def requests(method: str, path: str, connections: int, body: bytes = b"", varian
         file.write_bytes(body)
         root = f"https://{subject.entry.address}:{HTTPS_PORT}" if https else subject.entry.url
         url = f"{root}/v1/{path.replace('SESSION', subject.session)}"
-        figures = load.wrk(url, connections, seconds, "-s", str(script), arguments=(method, str(file), str(variants)))
+        arguments = (method, str(file), str(variants), str(load.serial()), SERIAL.decode())
+        figures = load.wrk(url, connections, seconds, "-s", str(script), arguments=arguments)
         return float(figures.rate * seconds)
 
     return run
@@ -155,8 +171,8 @@ def after(change: Callable[[Subject, int], object], path: str) -> Case:
     return lambda subject, seconds: repeat(lambda: (change(subject, next(numbers)), subject.must("GET", path)), seconds)
 
 
-def change_key(subject: Subject, number: int) -> None:
-    subject.must("PUT", "kv/small/0", str(number))
+def change_key(subject: Subject, _number: int) -> None:
+    subject.must("PUT", "kv/small/0", load.new_value())
 
 
 def change_node(subject: Subject, number: int) -> None:
@@ -173,12 +189,17 @@ def save_and_restore(subject: Subject, seconds: int) -> float:
     return repeat(lambda: subject.must("PUT", "snapshot", subject.must("GET", "snapshot")), seconds)
 
 
+def with_serial(value: bytes) -> bytes:
+    return SERIAL + value[len(SERIAL) :]
+
+
 def transaction(verb: str) -> bytes:
-    value = {"Value": base64.b64encode(load.VALUE.encode()).decode()} if verb == "set" else {}
+    # Digits are valid in base64.
+    value = {"Value": with_serial(base64.b64encode(load.VALUE.encode())).decode()} if verb == "set" else {}
     return json.dumps([{"KV": {"Verb": verb, "Key": f"small/{number}", **value}} for number in range(64)]).encode()
 
 
-VALUE = load.VALUE.encode()
+VALUE = with_serial(load.VALUE.encode())
 REGISTRATION = json.dumps(load.registration("other@", "other", Port=80, Tags=["a"])[1]).encode()
 FILTER = urllib.parse.quote('Service.Meta.env == prod and Service.ID matches "^many" and v3 in Service.Tags')
 SMALL: dict[str, Case] = {
@@ -201,7 +222,7 @@ LARGE: dict[str, Case] = {
     f"{WATCHERS} watchers of a service": watches("health/service/few", change_node),
     "transaction of 64 writes": requests("PUT", "txn", 4, transaction("set")),
     "transaction of 64 reads": requests("PUT", "txn", 4, transaction("get")),
-    "PUT of 256 KiB": requests("PUT", "kv/large", 1, LARGE_VALUE),
+    "PUT of 256 KiB": requests("PUT", "kv/large", 1, with_serial(LARGE_VALUE)),
     "GET of 256 KiB": requests("GET", "kv/large", 2),
     "GET of 256 KiB, raw": requests("GET", "kv/large?raw", 2),
     f"{KEYS:,} keys, unchanged": requests("GET", "kv/small/?recurse", 1),

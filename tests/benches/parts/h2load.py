@@ -1,6 +1,7 @@
 """Drives etcd's gRPC API and Lictor's HTTP API with h2load, and verifies that the requests succeed.
 
 h2load sends the same body with every request, and a gRPC request has its key in the body. Both sides therefore write one key.
+etcd stores a revision for each repetition of a value, but Lictor changes nothing, so wrk sends Lictor's PUTs with new values.
 """
 
 import base64
@@ -11,7 +12,7 @@ import sys
 import tempfile
 from collections.abc import Sequence
 
-from .load import VALUE, Figures
+from .load import VALUE, Figures, puts
 from .programs import Program
 
 WRITTEN_KEY, READ_KEY = "bench/0", "bench/one"
@@ -48,8 +49,7 @@ def h2load(url: str, flags: Sequence[str], body: bytes | None, seconds: int) -> 
 
 
 def http_put(server: Program, connections: int, seconds: int) -> Figures:
-    flags = ["--h1", f"-c{connections}", "-H", ":method: PUT"]
-    return h2load(f"{server.url}/v1/kv/{WRITTEN_KEY}", flags, VALUE.encode(), seconds)[0]
+    return puts(f"{server.url}/v1/kv/{WRITTEN_KEY.removesuffix('0')}", connections, seconds, keys=1)
 
 
 def http_get(server: Program, query: str, connections: int, seconds: int) -> Figures:
@@ -64,8 +64,8 @@ def fill(server: Program) -> None:
     """Writes the keys that Lictor holds during the benchmark, through etcd's JSON gateway."""
     keys = [READ_KEY, *(f"bench/{number}" for number in range(10_000))]
     for first in range(0, len(keys), 128):
-        puts = [{"requestPut": {"key": encoded(key), "value": encoded(VALUE)}} for key in keys[first : first + 128]]
-        if not server.ask("POST", "/v3/kv/txn", {"success": puts}):
+        writes = [{"requestPut": {"key": encoded(key), "value": encoded(VALUE)}} for key in keys[first : first + 128]]
+        if not server.ask("POST", "/v3/kv/txn", {"success": writes}):
             sys.exit("etcd rejected a transaction that writes the initial keys")
 
 

@@ -65,7 +65,7 @@ def cells(binary):
             api.request(method, "/v1/kv/bench/one", body)
             api.getresponse().read()
 
-        kinds = (lambda: ask("GET"), lambda: ask("PUT", load.VALUE.encode()), lambda: dns.send(QUESTION) and dns.recv(512))
+        kinds = (lambda: ask("GET"), lambda: ask("PUT", load.new_value()), lambda: dns.send(QUESTION) and dns.recv(512))
         for number, request in enumerate(kinds, 1):
             for control in ("--zero", "--dump"):
                 for _ in range(REQUESTS):

@@ -13,16 +13,19 @@ import tempfile
 import time
 
 VALUE = "v" * 64
-# The requests are made once, so that wrk leaves the processors to what is measured.
+# Writing a key's current value changes nothing, so each measured write carries a serial number of this many digits.
+SERIAL_DIGITS = 16
+# The requests are made once, except for that number, so that wrk leaves the processors to what is measured.
 PUTS = """
-local requests, n = {}, 0
+local heads, count, serial, n = {}, %(keys)d, %(serial)d, 0
 init = function()
   local headers = { ["Content-Type"] = "application/x-www-form-urlencoded" }
-  for key = 0, 9999 do requests[key] = wrk.format("PUT", wrk.path .. key, headers, "%s") end
+  for key = 0, count - 1 do heads[key] = wrk.format("PUT", wrk.path .. key, headers, "%(body)s"):sub(1, -1 - %(digits)d) end
 end
 request = function()
-  n = (n + 7919) %% 10000
-  return requests[n]
+  n = (n + 7919) %% count
+  serial = serial + 1
+  return heads[n] .. string.format("%%.0f", serial)
 end
 """
 MILLISECONDS = {"us": 0.001, "ms": 1, "s": 1000}
@@ -46,10 +49,20 @@ def wrk(url, connections, seconds, *flags, before=(), arguments=()):
     return Figures(float(re.search(r"Requests/sec:\s*([\d.]+)", output)[1]), *(float(it[1]) * MILLISECONDS[it[2]] for it in latencies))
 
 
-def puts(prefix, connections, seconds, body=VALUE, before=()):
-    """Writes to 10,000 keys whose URLs begin with a prefix, one after the other."""
+def serial() -> int:
+    """Returns the time in microseconds, which exceeds the serial numbers of all earlier writes."""
+    return time.time_ns() // 1000
+
+
+def new_value() -> bytes:
+    """Returns a value as long as VALUE that no earlier write has had."""
+    return f"{VALUE[:-SERIAL_DIGITS]}{serial()}".encode()
+
+
+def puts(prefix, connections, seconds, body=VALUE, before=(), keys=10_000):
+    """Writes a new value to the keys whose URLs begin with a prefix, one after the other."""
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
-        script.write(PUTS % body)
+        script.write(PUTS % {"keys": keys, "serial": serial(), "body": body, "digits": SERIAL_DIGITS})
         script.flush()
         return wrk(prefix, connections, seconds, "-s", script.name, before=before)
 

@@ -31,7 +31,7 @@ HEADLINE = [*ROWS[:3], (3, "PUT", False, 64), (3, "PUT", True, 64), (3, "GET", T
 # The prefix of keys, what stands before a value, and the query of each kind of read. A plain GET of etcd v2 may be stale.
 CONSUL_API = ("/v1/kv/bench/", "", {"GET": "", "GET, stale": "?stale", "GET, consistent": "?consistent"})
 ETCD_API = ("/v2/keys/bench/", "value=", {"GET": "", "GET, stale": "", "GET, consistent": "?quorum=true"})
-LICTOR_BY_H2LOAD = "Lictor (h2load)"
+LICTOR_ON_ONE_KEY = "Lictor (one key)"
 
 
 def label(row):
@@ -92,7 +92,7 @@ def layouts(connections):
 
 
 def h2load_measures(lictor, etcd, row, seconds):
-    """Returns the measure of Lictor by h2load, and a measure of etcd v3 for each layout."""
+    """Returns the measure of Lictor on one key, and a measure of etcd v3 for each layout."""
     _, request, is_follower, connections = row
     if request == "PUT":
         ours = functools.partial(h2load.http_put, lictor[is_follower])
@@ -101,7 +101,7 @@ def h2load_measures(lictor, etcd, row, seconds):
         ours = functools.partial(h2load.http_get, lictor[is_follower], CONSUL_API[2][request])
         theirs = functools.partial(h2load.grpc_range, etcd[is_follower], "stale" in request)
     measures = {layout: functools.partial(theirs, *layout, seconds) for layout in layouts(connections)}
-    return {LICTOR_BY_H2LOAD: functools.partial(ours, connections, seconds), **measures}
+    return {LICTOR_ON_ONE_KEY: functools.partial(ours, connections, seconds), **measures}
 
 
 def per_second(rates):
@@ -111,9 +111,9 @@ def per_second(rates):
 def v3_cells(rates, row, v2):
     """Returns the cells that compare Lictor with the faster layout of etcd v3, and the lower of the ratios against v2 and v3."""
     best = max(layouts(row[3]), key=lambda layout: statistics.median(rates[layout]))
-    pairs = [(rates[LICTOR_BY_H2LOAD], rates[best]), *([(rates["Lictor"], rates[v2])] if v2 else [])]
+    pairs = [(rates[LICTOR_ON_ONE_KEY], rates[best]), *([(rates["Lictor"], rates[v2])] if v2 else [])]
     lower = min(pairs, key=lambda pair: statistics.median(pair[0]) / statistics.median(pair[1]))
-    return per_second(rates[LICTOR_BY_H2LOAD]), f"{per_second(rates[best])} ({best[0]} × {best[1]})", report.ratio(*pairs[0]), report.ratio(*lower)
+    return per_second(rates[LICTOR_ON_ONE_KEY]), f"{per_second(rates[best])} ({best[0]} × {best[1]})", report.ratio(*pairs[0]), report.ratio(*lower)
 
 
 def syncs(folder, seconds):
@@ -148,7 +148,7 @@ def run(options):
     others = list(found)[1:]
     v2, v3 = next((name for name, (api, _) in found.items() if api is ETCD_API), None), etcd_v3(options)
     titles = [title for name in others for title in (name, "ratio")]
-    titles += [LICTOR_BY_H2LOAD, f"{v3} (connections × streams)", "ratio", "lower ratio against etcd"] if v3 else []
+    titles += [LICTOR_ON_ONE_KEY, f"{v3} (connections × streams)", "ratio", "lower ratio against etcd"] if v3 else []
     report.head("servers", "request", "connections", "Lictor", "p99", *titles, texts=2)
     for count in (1, 3):
         rows = [row for row in ROWS if row[0] == count and (row in HEADLINE if options.only == "headline" else re.search(options.only, label(row)))]
