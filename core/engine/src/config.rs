@@ -44,8 +44,8 @@ pub const OTHER_DATACENTER_TAG: &str = "dc_other";
 
 /// The gossip tag that indicates whether a member has remote execution enabled: `1` or `0`.
 ///
-/// A member omits the tag if it would have to ask the servers to find out. An example is an agent without a token in a
-/// cluster with access control. Consul has no such tag, so the API hides it unless the client asks for it.
+/// An agent of 0.7.0 omits the value `1` if it has access control but no token. Consul has no such tag, so the API hides
+/// it unless the client asks for it.
 pub const EXEC_TAG: &str = "exec";
 
 /// The configuration of an agent.
@@ -345,10 +345,7 @@ impl Config {
     #[must_use]
     pub fn identity(&self) -> gossip::Identity {
         let mut tags = self.tags();
-        let may_need_token = self.acl.is_on() && self.acl.agent_token.as_ref().or(self.acl.token.as_ref()).is_none();
-        if !(self.exec.enabled && may_need_token) {
-            tags.insert(EXEC_TAG.to_owned(), u8::from(self.exec.enabled).to_string());
-        }
+        tags.insert(EXEC_TAG.to_owned(), u8::from(self.exec.enabled).to_string());
         if let Some(wan) = self.wan.as_ref().filter(|_| self.server) {
             tags.insert(WAN_PORT_TAG.to_owned(), wan.address.port().to_string());
             if wan.address.ip() != self.gossip.address.ip() {
@@ -465,6 +462,8 @@ pub struct Acl {
     /// The management token that the leader uses to replicate tokens from another datacenter (`acl_replication_token`).
     /// `None` disables replication.
     pub replication_token: Option<String>,
+    /// Whether replication may destroy the records that this datacenter created as a primary (`acl.replace_own_tokens`).
+    pub replaces_own_tokens: bool,
     /// The token for DNS queries (`acl.tokens.dns`). Defaults to [`Acl::token`].
     pub dns_token: Option<String>,
     /// The default token for the services and checks in configuration files
@@ -711,6 +710,7 @@ impl crate::api::agent::Reloadable {
             rate_limits: config.limits.rates,
             execution: Some(Execution { remote_exec: config.exec.enabled, script_checks: config.local.script_checks }),
             peer_tls: Some(config.peer_tls),
+            replaces_own_tokens: Some(config.acl.replaces_own_tokens),
             next_definitions: None,
         }
     }

@@ -155,3 +155,40 @@ fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
     assert!(lictor(&primary, &["force-leave", "s.dc2"]).0);
     wait_for_metric(&primary, "lictor_wan_unreachable_datacenters", 0.0);
 }
+
+#[test]
+fn former_primary_shows_until_the_operator_gives_up_its_tokens() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let options = with_acl(directory, server_of(1, "p", directory), &json!({ "initial_management": ROOT }));
+    let primary = start(options, &["-serf-wan-port=0", FAST_WAN]);
+
+    let file = directory.join("former.json");
+    let configure = |primary: &str, is_confirmed: bool| {
+        let tokens = json!({ "initial_management": ROOT, "replication": ROOT });
+        let acl = json!({ "enabled": true, "replace_own_tokens": is_confirmed, "tokens": tokens });
+        std::fs::write(&file, json!({ "primary_datacenter": primary, "acl": acl }).to_string()).unwrap();
+    };
+    let config_file = format!("-config-file={}", file.display());
+    let options = ["-datacenter=dc2", "-serf-wan-port=0", FAST_WAN, &config_file];
+    configure("dc2", false);
+    let former = start(server_of(1, "s", directory), &options);
+    let create = |body: &str| {
+        let created = until("a token is created", || {
+            Some(ask(&former, ROOT, "PUT", "/v1/acl/token", body)).filter(|answer| answer.status == 200)
+        });
+        created.json()["SecretID"].as_str().unwrap().to_owned()
+    };
+    create("{}");
+    let local = create(r#"{"Local": true}"#);
+    former.end(Signal::KILL);
+
+    configure("dc1", false);
+    let secondary = start(server_of(1, "s", directory), &[&options[..], &[&join_wan(&primary)]].concat());
+    wait_for_both(&secondary, "dc2", "(tokens: 1, policies: 0, roles: 0)");
+
+    configure("dc1", true);
+    assert_eq!(ask(&secondary, ROOT, "PUT", "/v1/agent/reload", "").status, 200);
+    wait_for_status(&secondary, "dc2: HEALTHY");
+    assert_eq!(ask(&secondary, &local, "GET", "/v1/acl/token/self", "").status, 200);
+}

@@ -53,6 +53,7 @@ pub(crate) fn plan(
         agent_token: given(&config.acl_agent_token),
         agent_master_token: given(&config.acl_agent_master_token),
         replication_token: given(&config.acl_replication_token),
+        replaces_own_tokens: config.acl_replace_own_tokens()?,
         dns_token: given(&config.acl_dns_token),
         config_file_token: given(&config.acl_config_file_token),
         enforced: Enforced {

@@ -336,9 +336,9 @@ settings! {
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks", on reload;
-        /// Timeout of HTTP, TCP, gRPC and HTTP/2 checks that specify none. Consul uses `10s`. UDP checks keep the
-        /// default, and scripts keep 30s.
-        check_default_timeout: Duration, default "the check's interval, up to 10s", on reload;
+        /// Timeout of HTTP, TCP, gRPC and HTTP/2 checks that specify none. UDP checks wait for their interval, up to
+        /// 10s, and scripts for 30s.
+        check_default_timeout: Duration, default "10s", on reload;
         /// Number of bytes that the agent keeps of a check's output, from 1 to 32768. A check's `output_max_size` can
         /// only lower it.
         check_output_max_size: OutputSize, default "4096", "-check_output_max_size=<bytes>", on reload;
@@ -395,6 +395,9 @@ settings! {
         acl_agent_master_token | "acl.tokens.agent_master" | "acl.tokens.agent_recovery": String, on reload;
         /// Token with `acl:write` that servers outside the primary datacenter use to replicate ACL tokens.
         acl_replication_token | "acl.tokens.replication": String, on reload;
+        /// Lets replication delete the global tokens, policies and roles that this datacenter created while it was its
+        /// own primary.
+        acl_replace_own_tokens as "acl.replace_own_tokens": bool = false, on reload;
         /// Token that the agent uses to answer DNS queries.
         acl_dns_token as "acl.tokens.dns": String, default "`acl_token`", on reload;
         /// Token that the agent uses to register the services and checks in configuration files. A `token` in the

@@ -148,6 +148,9 @@ pub struct Reloadable {
     /// The state of TLS between agents, or `None` to leave it unchanged.
     #[serde(skip)]
     pub peer_tls: Option<crate::trust::Enforcement>,
+    /// Whether replication may destroy the datacenter's own ACL records, or `None` to leave that unchanged.
+    #[serde(skip)]
+    pub(crate) replaces_own_tokens: Option<bool>,
     /// The definitions that the driver passes to [`Request::Redefine`] next. If the agent would reject them under the
     /// new settings, the request fails and changes nothing.
     #[serde(skip)]

@@ -1,15 +1,19 @@
 //! Tests the replication of tokens, policies and roles from `dc1` to `dc2`.
 
 use lictor_core::api::acl::{Change, Policy, Replication, Request, RuleSet, TokenSpec};
+use lictor_core::api::agent::{self, Reloadable};
 use lictor_core::api::{Call, Error, ReadOptions, Response, snapshot};
+use lictor_core::config::Config;
 use lictor_core::io::ServerEvent;
 use lictor_core::store::Candidate;
 use lictor_sim::Cluster;
+use lictor_sim::cluster::in_datacenter;
 use uuid::Uuid;
 
 use super::joined_datacenters;
 use super::outage::Tokens as _;
 use super::outage::{ROOT, replicating, with_policy};
+use crate::quiet::{client, expecting_server};
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
 /// Test helpers that inspect token replication.
@@ -79,6 +83,47 @@ fn failure_is_reported_with_its_cause() {
     assert!(repeats.len() > 3 && !repeats[0] && repeats[1..].iter().all(|is_repeated| *is_repeated), "{repeats:?}");
     cluster.set_replication_token(ROOT);
     cluster.await_replication();
+}
+
+/// Returns the configuration of an agent of `dc2` as a secondary datacenter.
+fn secondary(host: u64) -> Config {
+    let mut config = in_datacenter("dc2", if host == 14 { client(host) } else { expecting_server(host, 3) });
+    replicating(&mut config);
+    config
+}
+
+#[test]
+fn former_primary_waits_for_confirmation_and_keeps_its_local_tokens() {
+    let mut cluster = joined_datacenters(6, |config| {
+        replicating(config);
+        config.acl.datacenter = Some(config.datacenter.clone());
+    });
+    let [global, local] = [None, Some("dc2".to_owned())].map(|local_to| {
+        let secret = cluster.rng().uuid().to_string();
+        let spec = TokenSpec { secret: secret.clone(), local_to, ..with_policy("global-management") };
+        cluster.ask_as(11, ROOT, Request::Change(Box::new(Change::CreateToken(spec)))).unwrap();
+        secret
+    });
+
+    (11..=14).for_each(|host| cluster.start(secondary(host)));
+    for _ in 0..2 {
+        cluster.run(SECOND * 90);
+        let cause = cluster.replication().error.unwrap();
+        assert!(cause.contains("tokens: 1,") && cause.contains("acl.replace_own_tokens"), "{cause}");
+        cluster.await_copy(&global, true);
+        assert_eq!(cluster.use_token(14, &local), DONE);
+        cluster.restart(cluster.leader_among([11, 12, 13]));
+    }
+
+    cluster.run(SECOND * 20);
+    for host in 11..=13 {
+        let mut config = secondary(host);
+        config.acl.replaces_own_tokens = true;
+        assert_eq!(cluster.ask_as(host, ROOT, agent::Request::Reconfigure(Box::new(Reloadable::of(&config)))), DONE);
+    }
+    cluster.await_replication();
+    cluster.await_copy(&global, false);
+    assert_eq!(cluster.use_token(12, &local), DONE);
 }
 
 #[test]

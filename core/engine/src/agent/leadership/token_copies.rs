@@ -3,10 +3,13 @@
 //! The leader requests a page of changes, commits it as one command, and requests the next. Once the leader has caught
 //! up, the request blocks until something changes. The cursor is part of the store, so a new leader continues where the
 //! previous one stopped.
+//!
+//! Before the first page, the leader [compares](Comparison) any existing records with the primary's. If the datacenter
+//! was its own primary, the leader stores its local tokens locally, and waits until the operator gives up the other records.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::api::acl::{Cursor, Page, Replication, Request};
+use crate::api::acl::{Cursor, Page, Replication, Request, Token};
 use crate::api::{Call, Error, ReadOptions, Reply, Response};
 use crate::config::Config;
 use crate::id::Index;
@@ -14,7 +17,7 @@ use crate::io::ServerEvent;
 use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::state::authorize;
-use crate::state::store::acl::Command as Change;
+use crate::state::store::acl::{Command as Change, Comparison, Losses};
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
@@ -55,6 +58,13 @@ enum State {
     /// The task is waiting for raft to commit a page of replicated ACL changes. Until then, the store's replication
     /// cursor stays at `from`.
     Committing { from: Cursor, deadline: Instant },
+    /// The comparison is complete, and is evaluated by the given time.
+    Compared(Instant),
+    /// The local tokens with these secrets are being stored locally, the last one first. Its command is proposed again
+    /// at `retry_at`.
+    KeepingTokens { secrets: Vec<String>, retry_at: Instant },
+    /// Replication would destroy the datacenter's own records. The comparison is repeated at the given time.
+    Unconfirmed(Instant),
 }
 
 /// The state of token replication during one term of leadership.
@@ -66,6 +76,8 @@ pub(super) struct TokenCopies {
     /// The active protocol version and the index of the last restore. If either changes, a pending request becomes
     /// invalid.
     basis: (Protocol, Index),
+    /// The comparison that must finish before the first page is committed.
+    comparison: Option<Comparison>,
     /// The command that waits to be proposed, and its due time.
     command: Option<(Instant, Change)>,
     /// The index that the primary datacenter had reached when this replica last caught up with it.
@@ -98,6 +110,25 @@ fn source_of(config: &Config) -> Option<(&String, &String)> {
     acl.datacenter.as_ref().filter(|_| !authorize::keeps_tokens(config)).zip(acl.replication_token.as_ref())
 }
 
+/// Returns a copy of a local token that replication leaves alone.
+fn stored_locally(token: &Token) -> Token {
+    let mut token = token.clone();
+    if let Some(details) = &mut token.details {
+        details.stored_locally = true;
+    }
+    token
+}
+
+/// Returns the reason why replication waits for the operator, with the remedies.
+fn explain(losses: Losses, datacenter: &str) -> String {
+    let Losses { tokens, policies, roles } = losses;
+    format!(
+        "{datacenter} was its own primary, and replication would destroy its records (tokens: {tokens}, policies: \
+         {policies}, roles: {roles}). To keep them, set primary_datacenter back to {datacenter:?}. To replace them, set \
+         acl.replace_own_tokens = true on the servers of {datacenter}, and reload"
+    )
+}
+
 impl TokenCopies {
     /// Creates the task for a newly elected leader.
     pub(super) fn new(config: &Config) -> Self {
@@ -124,7 +155,10 @@ impl TokenCopies {
             self.state = State::Idle(now + STEP);
             self.has_caught_up = false;
             self.index = store.replicated_index();
+            self.comparison = Comparison::new(store);
         }
+        self.protect_own_records(now, config, store);
+
         let State::Committing { from, deadline } = &self.state else { return };
         match store.replica_cursor().filter(|cursor| *cursor != from) {
             Some(cursor) if *cursor == Cursor::default() => {
@@ -152,9 +186,63 @@ impl TokenCopies {
         }
     }
 
+    /// Acts on a complete comparison, until replication may start.
+    fn protect_own_records(&mut self, now: Instant, config: &Config, store: &Store) {
+        let Some(comparison) = &self.comparison else { return };
+        let is_confirmed = config.acl.replaces_own_tokens;
+        match self.state {
+            State::Compared(_) if comparison.is_restored_replica(store) => return self.start_replicating(now),
+            // Keeping the tokens of a former replica unasked could undo their revocation.
+            State::Compared(_) if comparison.shares_history() && !is_confirmed => {
+                self.state = State::KeepingTokens { secrets: Vec::new(), retry_at: now };
+            }
+            State::Unconfirmed(due) if due <= now => {
+                self.comparison = Comparison::new(store);
+                self.state = State::Idle(now + STEP);
+                return;
+            }
+            State::Unconfirmed(_) if !is_confirmed => return,
+            State::Compared(_) | State::Unconfirmed(_) => {
+                let secrets = comparison.local_tokens(store, &config.datacenter);
+                self.state = State::KeepingTokens { secrets, retry_at: now };
+            }
+            _ => {}
+        }
+
+        let State::KeepingTokens { secrets, retry_at } = &mut self.state else { return };
+        while let Some(secret) = secrets.last() {
+            if let Some(token) = store.token(secret).filter(|token| !token.is_stored_locally()) {
+                if *retry_at <= now {
+                    *retry_at = now + RETRY;
+                    self.command = Some((now + STEP, Change::Set(stored_locally(token))));
+                }
+                return;
+            }
+            secrets.pop();
+            *retry_at = now;
+            self.command = None;
+        }
+
+        let losses = comparison.losses(store);
+        if is_confirmed || losses == Losses::default() {
+            return self.start_replicating(now);
+        }
+        self.fail(now, explain(losses, &config.datacenter));
+        self.state = State::Unconfirmed(now + REPORT_PERIOD);
+    }
+
+    fn start_replicating(&mut self, now: Instant) {
+        self.comparison = None;
+        self.state = State::Idle(now + STEP);
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let due = match self.state {
-            State::Idle(due) | State::Committing { deadline: due, .. } => Some(due),
+            State::Idle(due)
+            | State::Committing { deadline: due, .. }
+            | State::Compared(due)
+            | State::KeepingTokens { retry_at: due, .. }
+            | State::Unconfirmed(due) => Some(due),
             State::Off | State::Requesting => None,
         };
         Instant::earlier(due, self.command.as_ref().map(|(due, _)| *due))
@@ -182,7 +270,8 @@ impl TokenCopies {
         self.state = State::Requesting;
         let index = if self.has_caught_up { self.index } else { Index(0) };
         let read = ReadOptions { index, wait: Some(MAX_BLOCK), ..ReadOptions::default() };
-        let request = Request::Changes { cursor: Box::new(store.replica_cursor().cloned().unwrap_or_default()), read };
+        let cursor = self.comparison.as_ref().map(Comparison::cursor).or_else(|| store.replica_cursor());
+        let request = Request::Changes { cursor: Box::new(cursor.cloned().unwrap_or_default()), read };
         Some(Call { datacenter: Some(datacenter), token: Some(token), request: request.into() })
     }
 
@@ -216,6 +305,13 @@ impl TokenCopies {
     }
 
     fn handle_page(&mut self, now: Instant, store: &Store, page: Box<Page>) {
+        if let Some(comparison) = &mut self.comparison {
+            self.state = State::Idle(now + STEP);
+            if comparison.handle_page(store, &page) {
+                self.state = State::Compared(now + STEP);
+            }
+            return;
+        }
         if store.is_confirmed_by(&page) {
             return self.succeed(now, page.to.tokens);
         }

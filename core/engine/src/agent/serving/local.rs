@@ -56,10 +56,7 @@ impl Agent {
                 self.services.registrations.handle_new_token(self.cx.now);
                 // An open stream may be using the recovery token, which may have changed.
                 self.calls.permissions.recheck_all();
-                let served = self.access.set_token(&mut self.cx, ticket, which, secret);
-                // The gossip tag for remote execution depends on the agent's token.
-                self.membership.update_tags(&self.cx);
-                served
+                self.access.set_token(&mut self.cx, ticket, which, secret)
             }
             Request::Agent(agent::Request::Service { id, known, wait })
                 if may_wait && self.services.has_hash(&self.cx, authority, &id, &known) =>
@@ -106,6 +103,7 @@ impl Agent {
             rate_limits,
             execution,
             peer_tls,
+            replaces_own_tokens,
             next_definitions,
         } = settings;
         self.services.registrations.reconfigure(self.cx.now, execution, next_definitions.as_ref())?;
@@ -117,12 +115,14 @@ impl Agent {
             Arc::make_mut(&mut self.cx.config).peer_tls = peer_tls;
             self.membership.update_trust(&self.cx, &RaftView::new(&self.raft));
         }
+        if let Some(replaces) = replaces_own_tokens {
+            Arc::make_mut(&mut self.cx.config).acl.replaces_own_tokens = replaces;
+        }
         let before = Arc::clone(&self.cx.config);
         let is_complete = self.access.reload_tokens(&mut self.cx, tokens);
         if self.cx.config.acl != before.acl {
             self.services.registrations.handle_new_token(self.cx.now);
             self.calls.permissions.recheck_all();
-            self.membership.update_tags(&self.cx);
         }
         self.services.runner.set_commands(exec_commands.clone());
         self.services.registrations.set_node_meta(self.cx.now, &node_meta);

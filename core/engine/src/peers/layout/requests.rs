@@ -114,7 +114,7 @@ enums! {
         1 Read { id, number, read },
         2 Restore { id, step },
     }
-    Step { 0 Piece { number, bytes }, 1 Finish { pieces }, 2 Abort }
+    Step { 0 Piece { number, bytes }, 1 Finish { pieces }, 2 Abort; V15: 3 Rebuild { pieces, min_index } }
     catalog::Request {
         0 Register(registration),
         1 Deregister(deregistration),
@@ -231,11 +231,13 @@ impl Layout for agent::Reloadable {
             rate_limits,
             execution,
             peer_tls,
+            replaces_own_tokens,
             next_definitions,
         } = self;
         if *exec_commands != exec::Commands::default()
             || execution.is_some()
             || peer_tls.is_some()
+            || replaces_own_tokens.is_some()
             || next_definitions.is_some()
         {
             out.local_variant();

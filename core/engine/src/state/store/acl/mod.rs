@@ -16,6 +16,7 @@
 //! | `changed.rs` | the index at which the rules of a token last changed |
 //! | `feed.rs` | pages of changes for replicas |
 //! | `replica.rs` | the tables as a replica in a secondary datacenter |
+//! | `own_records.rs` | the records that the first replication would destroy |
 //! | `methods.rs` | auth methods and binding rules |
 //! | `local.rs` | tokens that are not replicated, and tokens by auth method |
 //! | `login.rs` | commands for auth methods, binding rules, logins and local tokens |
@@ -27,6 +28,7 @@ mod local;
 mod login;
 mod methods;
 mod named;
+mod own_records;
 mod query;
 mod replica;
 mod rules;
@@ -42,6 +44,7 @@ pub(super) use feed::RECORD_TOMBSTONE;
 pub(crate) use login::unknown_method;
 pub use login::{AuthCommand, FetchedKeys, VerifiedLogin};
 pub(crate) use methods::MAX_METHODS;
+pub(crate) use own_records::{Comparison, Losses};
 pub use query::TokenTopic;
 pub(super) use replica::Replica;
 pub(crate) use replica::ReplicaMark;
