@@ -391,6 +391,10 @@ fn expected_nodes(nodes: &[String], certain: bool) -> String {
 fn unresponsive_nodes(summary: &Summary, verbose: bool) -> Vec<String> {
     let mut notes = Vec::new();
     let disabled = if verbose { &summary.disabled[..] } else { &[] };
+    if summary.results.is_empty() {
+        let missed = summary.skipped.iter().filter(|it| matches!(it.reason, SkipReason::Down | SkipReason::Leaving));
+        notes.extend(missed.map(|it| format!("skipped {}: {}", it.node, it.reason)));
+    }
     for (nodes, what) in [
         (&summary.unfinished[..], "acknowledged but did not finish"),
         (&summary.silent[..], "never acknowledged"),

@@ -468,6 +468,7 @@ impl Gossip {
                 }
                 Message::Ping { seq, target, from, reply_to } => self.handle_ping(seq, &target, &from, reply_to, true),
                 Message::Ack { seq, coordinate } => self.handle_ack(from, seq, coordinate, true),
+                Message::Event(event) => self.handle_event(&event),
                 Message::KeyRequest { seq, reply_to, operation, revision } => {
                     self.handle_key_request((Some((reply_to, true)), seq), &operation, revision);
                 }

@@ -337,6 +337,26 @@ impl Gossip {
         Ok(time)
     }
 
+    /// Fires an event like [`fire`](Self::fire), and also sends it to each of `receivers` over a stream. A broadcast
+    /// alone can miss a member.
+    ///
+    /// # Errors
+    /// Fails if the event is too large, or if this member is leaving or has left.
+    pub fn fire_to(
+        &mut self,
+        now: Instant,
+        event: UserEvent,
+        receivers: &[SocketAddr],
+    ) -> Result<LamportTime, FireError> {
+        let time = self.fire(now, event.clone())?;
+        let messages = [Message::Event(TimedEvent { time, event })];
+        let own = self.address();
+        for receiver in receivers.iter().filter(|receiver| **receiver != own) {
+            self.send_stream(*receiver, &messages);
+        }
+        Ok(time)
+    }
+
     /// Handles a user event from another member.
     pub(super) fn handle_event(&mut self, event: &TimedEvent) {
         if self.awaits_events {

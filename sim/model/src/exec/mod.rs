@@ -4,7 +4,7 @@
 //! next. It knows nothing else about the cluster, so the same rules apply to simulated agents and to a mock.
 //!
 //! This file has the rules for requests, deadlines and the cleanup. The other files cover the choice of `targets`, the
-//! events of the `nodes`, the pace of a `rollout`, and the `summary`.
+//! events of the `nodes`, `reminders`, the pace of a `rollout`, and the `summary`.
 
 /// Returns a [`Breach`] of the rule from the enclosing function unless the condition holds.
 macro_rules! require {
@@ -17,6 +17,7 @@ macro_rules! require {
 }
 
 mod nodes;
+mod reminders;
 mod rollout;
 mod summary;
 mod targets;
@@ -113,6 +114,11 @@ impl Job {
     }
 }
 
+/// Returns the nodes of an event that lists its targets by name.
+fn names_in(event: &Event) -> Vec<String> {
+    event.node_filter.replace(['^', '(', ')', '$', '\\'], "").split('|').map(str::to_owned).collect()
+}
+
 /// The record of one job, against which its coordinator is checked.
 #[derive(Debug)]
 pub struct Judge {
@@ -129,6 +135,8 @@ pub struct Judge {
     skipped: BTreeMap<String, SkipReason>,
     /// The targets for which an event has been sent, in that order.
     started: Vec<String>,
+    /// The requests that repeat the job's announcement.
+    reminders: BTreeSet<RequestId>,
     nodes: BTreeMap<String, Node>,
     /// The members that have left, according to the lists that a rollout has read.
     departed: BTreeSet<String>,
@@ -170,6 +178,7 @@ impl Judge {
             targets: Vec::new(),
             skipped: BTreeMap::new(),
             started: Vec::new(),
+            reminders: BTreeSet::new(),
             nodes: BTreeMap::new(),
             departed: BTreeSet::new(),
             members_read_at: None,
@@ -211,8 +220,7 @@ impl Judge {
     /// Returns the nodes that one of the job's events starts, or `None` if the job's events do not name their targets.
     #[must_use]
     pub fn batch_of(&self, event: &Event) -> Option<Vec<String>> {
-        let names = event.node_filter.replace(['^', '(', ')', '$', '\\'], "");
-        self.job.names_targets().then(|| names.split('|').map(str::to_owned).collect())
+        self.job.names_targets().then(|| names_in(event))
     }
 
     /// Returns whether the job may fail even if all of its keys exist.
@@ -239,7 +247,8 @@ impl Judge {
 
     /// Records the reply to a request. Ignores a request that has been cancelled.
     pub fn handle_answer(&mut self, now: Instant, id: RequestId, answer: &Answer) {
-        let Some(request) = self.pending.remove(&id) else { return };
+        // A failed reminder is no reason for the job to fail.
+        let Some(request) = self.pending.remove(&id).filter(|_| !self.reminders.contains(&id)) else { return };
         if self.path.is_some() && matches!(request, Request::Agent(_)) {
             return self.handle_members(now, answer);
         }
@@ -316,6 +325,9 @@ impl Judge {
             Request::Session(session::Request::Renew { .. }) => self.renewed_at = Some(now),
             Request::Kv(kv::Request::Put { key, .. }) if key.ends_with(b"/lock") => self.has_asked_for_lock = true,
             Request::Kv(kv::Request::Put { key, value, .. }) => self.check_job(key, value)?,
+            Request::Event(event::Request::Fire(event)) if self.repeats_announcement(event) => {
+                self.check_reminder(now, id, event)?;
+            }
             Request::Event(event::Request::Fire(event)) => self.check_fire(now, event)?,
             Request::Exec(exec::Request::Collect { .. }) if !self.is_inbox_closed => self.collected_at = Some(now),
             Request::Exec(exec::Request::Close { .. }) => {

@@ -16,6 +16,7 @@ const MAX_CODE_BYTES: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) is_acknowledged: bool,
+    pub(super) is_reminded: bool,
     /// The time of the node's start or of its latest event.
     pub(super) active_at: Instant,
     /// The chunks that the coordinator has received but not reported, by number.

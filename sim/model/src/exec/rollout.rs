@@ -42,10 +42,8 @@ impl Judge {
         require!(self, is_due, "exec/starts-when-due", "the event for {:?} is not due", event.node_filter);
 
         let batch = self.batch_of(event);
-        // The catalog matches the tags of a service that is selected by name.
-        let tag = if options.service_name.is_empty() { options.tag.as_str() } else { "" };
         let has_node_filter = batch.is_some() || event.node_filter == options.node;
-        let has_filters = has_node_filter && event.service_filter == options.service && event.tag_filter == tag;
+        let has_filters = has_node_filter && self.has_service_filters(event);
         require!(self, has_filters, "exec/runs-where-addressed", "{event:?} lacks the filters of {options:?}");
 
         let is_named = batch.is_some();
@@ -57,6 +55,13 @@ impl Judge {
             self.started.push(name);
         }
         Ok(())
+    }
+
+    pub(super) fn has_service_filters(&self, event: &Event) -> bool {
+        let options = &self.job.options;
+        // The catalog matches the tags of a service that is selected by name.
+        let tag = if options.service_name.is_empty() { options.tag.as_str() } else { "" };
+        event.service_filter == options.service && event.tag_filter == tag
     }
 
     /// Checks that the job may start its command on one more node.

@@ -38,10 +38,10 @@ impl Judge {
         self.targets.iter().filter(|name| self.started.contains(name) && !self.is_acknowledged(name))
     }
 
-    /// Returns whether the silence of a target is a failure. Other targets may have remote execution disabled.
+    /// Returns whether the silence of a target is a failure. A Consul agent may have remote execution disabled.
     fn must_answer(&self, name: &str) -> bool {
         let ran_nowhere = self.acknowledged().next().is_none();
-        self.job.names_targets() || self.lookup.enabled.contains(name) || ran_nowhere
+        self.job.names_targets() || self.lookup.lictor_agents.contains(name) || ran_nowhere
     }
 
     /// Checks the summary, and returns the outcome that follows from it.
@@ -51,6 +51,7 @@ impl Judge {
 
         self.check_totals(summary)?;
         self.check_listed_nodes(summary)?;
+        self.silent().try_for_each(|name| self.check_reminded(name))?;
         for result in &summary.results {
             self.check_result(now, result)?;
         }
@@ -64,7 +65,9 @@ impl Judge {
         );
 
         let have_all_succeeded = summary.results.iter().all(|result| result.status == NodeStatus::Succeeded);
-        let ran_nowhere = self.left().next().is_some() && summary.results.is_empty();
+        let has_missed_node =
+            self.left().next().is_some() || self.skipped.values().any(|reason| *reason != SkipReason::Disabled);
+        let ran_nowhere = has_missed_node && summary.results.is_empty() && !self.job.options.dry_run;
         let is_success = have_all_succeeded && summary.not_started.is_empty() && !ran_nowhere;
         Ok(if is_success { Outcome::Success } else { Outcome::Unsuccessful })
     }

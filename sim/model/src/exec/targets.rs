@@ -42,6 +42,8 @@ pub(super) struct Lookup {
 
     /// The name of the coordinator's agent.
     agent: String,
+    /// Whether the coordinator's agent runs Lictor, as all remote agents then do.
+    is_lictor: bool,
     pub(super) is_remote: bool,
     has_access_control: bool,
     /// The number of members according to the agent's statistics, which no token filters.
@@ -50,8 +52,8 @@ pub(super) struct Lookup {
     /// The members whose names match, each with the reason to skip it. `None` until the list has arrived.
     members: Option<BTreeMap<String, Option<SkipReason>>>,
     has_all_members: bool,
-    /// The members that advertise remote execution.
-    pub(super) enabled: BTreeSet<String>,
+    /// The members that are known to run Lictor.
+    pub(super) lictor_agents: BTreeSet<String>,
     /// Whether an agent that may fire the job's event is too old for named commands.
     has_old_announcer: bool,
 
@@ -69,12 +71,13 @@ impl Lookup {
             service_filter: Pattern::new(&options.service),
             tag_filter: Pattern::new(&options.tag),
             agent: String::new(),
+            is_lictor: false,
             is_remote: false,
             has_access_control: false,
             member_count: None,
             members: None,
             has_all_members: false,
-            enabled: BTreeSet::new(),
+            lictor_agents: BTreeSet::new(),
             has_old_announcer: false,
             selected: None,
             has_service: BTreeMap::new(),
@@ -99,7 +102,11 @@ impl Lookup {
                 let checks =
                     read.value.iter().filter(|it| it.id == SERF_CHECK_ID && self.node_filter.matches(&it.node));
                 let members = checks.map(|it| (it.node.clone(), (it.status == CRITICAL).then_some(SkipReason::Down)));
-                self.members = Some(members.collect());
+                let members: BTreeMap<_, _> = members.collect();
+                if self.is_lictor {
+                    self.lictor_agents.extend(members.keys().cloned());
+                }
+                self.members = Some(members);
             }
             (_, Ok(Response::Nodes(read))) => {
                 self.selected = Some(read.value.iter().map(|node| node.name.clone()).collect());
@@ -118,6 +125,7 @@ impl Lookup {
     fn handle_agent_info(&mut self, job: &Job, info: &AgentInfo) {
         self.agent.clone_from(&info.config.node_name);
         self.is_remote = job.options.datacenter.as_ref().is_some_and(|name| *name != info.config.datacenter);
+        self.is_lictor = info.stats.get("exec").and_then(|exec| exec.get("collects")).is_some_and(|it| it == "true");
         self.has_access_control = !info.config.acl_datacenter.is_empty();
         self.member_count = info.stats.get("serf_lan").and_then(|lan| lan.get("members")?.parse().ok());
     }
@@ -140,8 +148,8 @@ impl Lookup {
 
             let announces = member.name == self.agent || self.has_access_control && tag("role") == Some("consul");
             self.has_old_announcer |= announces && is_old && member.status == MemberStatus::Alive;
-            if tag(EXEC_TAG) == Some("1") {
-                self.enabled.insert(member.name.clone());
+            if !is_old || tag(EXEC_TAG).is_some() {
+                self.lictor_agents.insert(member.name.clone());
             }
             if self.node_filter.matches(&member.name) {
                 matching.insert(member.name.clone(), reason);

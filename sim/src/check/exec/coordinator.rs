@@ -109,6 +109,11 @@ impl CoordinatorCheck {
 
     pub(crate) fn check_request(&mut self, now: Instant, id: RequestId, call: &Call) -> CheckOutcome {
         self.check(|judge| judge.check_request(now, id, call))?;
+        if self.judge.is_reminder(id) {
+            // A reminder starts no node, and neither its reply nor its failure may affect the job.
+            return Ok(());
+        }
+
         let batch = match &call.request {
             Request::Event(event::Request::Fire(event)) => self.judge.batch_of(event).unwrap_or_default(),
             _ => Vec::new(),
@@ -240,7 +245,7 @@ impl CoordinatorCheck {
     }
 
     /// Checks the outcome of a job that has ended.
-    pub(crate) fn check_outcome(&mut self, world: &World, outcome: Outcome) -> CheckOutcome {
+    pub(crate) fn check_outcome(&mut self, outcome: Outcome) -> CheckOutcome {
         self.check(|judge| judge.check_outcome(outcome))?;
         self.name_job(self.requests.check_end())?;
 
@@ -252,14 +257,11 @@ impl CoordinatorCheck {
             "job {} for an unknown datacenter has the outcome {outcome:?}",
             self.job
         );
-        if outcome != Outcome::Success || self.is_remote {
+        if outcome != Outcome::Success {
             return Ok(());
         }
 
-        // Only an agent without a token may leave open whether it takes part.
-        let mut configs = world.hosts.iter().map(|host| &host.config);
-        let missed = configs.find(|it| it.exec.enabled && !it.acl.is_on() && self.silent.contains(&it.name));
-        let missed = missed.map(|config| &config.name);
+        let missed = self.silent.first();
         require!(missed.is_none(), "exec/success-is-real", [], "job {} succeeded without {missed:?}", self.job);
         Ok(())
     }

@@ -238,7 +238,7 @@ impl Executors {
         };
 
         if !std::mem::replace(&mut user.has_ended, true) {
-            user.check.check_outcome(world, outcome)?;
+            user.check.check_outcome(outcome)?;
             self.rollout_counts.count_outcome(outcome);
         }
         // An interrupted job ends without waiting for its user to read the remaining events.
@@ -261,8 +261,11 @@ impl Executors {
         user.check.check_request(world.now(), id, &call)?;
         let options = user.check.judge.options();
         let is_rollout = options.max_parallel.is_some() || options.wait_healthy.is_some();
-        let starts_batch = is_rollout && matches!(call.request, Request::Event(_));
-        if let Request::Event(event::Request::Fire(event)) = &call.request
+        let is_reminder = user.check.judge.is_reminder(id);
+        let starts_batch = is_rollout && !is_reminder && matches!(call.request, Request::Event(_));
+        if is_reminder {
+            Jobs::lock(world).repeat(job);
+        } else if let Request::Event(event::Request::Fire(event)) = &call.request
             && let Some(batch) = user.check.judge.batch_of(event)
         {
             let batch = BTreeSet::from_iter(batch);

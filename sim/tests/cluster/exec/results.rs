@@ -1,24 +1,45 @@
 //! Tests of job results: silent and skipped nodes, commands that cannot start, and timeouts.
 
-use lictor_core::api::acl::AgentToken;
-use lictor_core::api::agent;
 use lictor_core::exec::child::Signal;
 use lictor_core::protocol::Protocol;
 
 use super::*;
-use crate::support::DONE;
 
 #[test]
-fn silent_node_fails_the_job_if_its_token_was_set_at_run_time() {
-    let mut cluster = cluster_with(1, |_, config| config.acl.agent_token = None);
-    let secret = token(&mut cluster, "");
-    assert_eq!(cluster.ask_as(7, ROOT, agent::Request::SetToken { which: AgentToken::Agent, secret }), DONE);
-    cluster.run(SECOND * 2);
-    let mut job = Job::new(shell(), as_root());
+fn agent_without_a_token_fails_the_job_although_others_succeed() {
+    let mut cluster = cluster_with(1, |host, config| drop(config.acl.agent_token.take_if(|_| host == 8)));
+    let mut job = Job::new(shell(), Options { node: "n[78]".to_owned(), ..as_root() });
+    let run = job.next_start(&mut cluster);
+    exit(&mut cluster, run, 0);
     assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
-    assert_eq!(job.statuses(), ["n7", "n8", "n9"].map(|node| (node, NodeStatus::Silent)));
-    let gossip = cluster.agent(7).gossip();
-    assert_eq!(gossip.member("n7").unwrap().tags["exec"], "1", "n7 must answer even if another node does");
+    assert_eq!(job.statuses(), [("n7", NodeStatus::Succeeded), ("n8", NodeStatus::Silent)]);
+}
+
+#[test]
+fn agent_that_misses_the_event_is_reminded_and_runs_the_job_once() {
+    let mut cluster = cluster_with(1, |_, _| {});
+    let mut job = Job::new(shell(), as_root());
+    cluster.partition(&[8], &[1, 7, 9]);
+    job.run_until(&mut cluster, SECOND, |_, _| false);
+    let mut runs = take_started(&mut cluster);
+    assert_eq!(runs.len(), 2, "{runs:?}");
+
+    cluster.heal();
+    runs.push(job.next_start(&mut cluster));
+    runs.into_iter().for_each(|run| exit(&mut cluster, run, 0));
+    assert_eq!(job.finish(&mut cluster), Outcome::Success);
+    assert_eq!(job.summary().completed, 3);
+    assert!(!has_started(&cluster));
+}
+
+#[test]
+fn job_fails_if_its_only_target_is_down() {
+    let mut cluster = cluster_with(1, |_, _| {});
+    cluster.power_off(9);
+    cluster.run(SECOND * 60);
+    let mut job = Job::new(shell(), Options { node: "^n9$".to_owned(), ..as_root() });
+    assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+    assert_eq!(job.skipped(), [("n9", "down")]);
 }
 
 #[test]

@@ -3,6 +3,8 @@
 //! Gossip delivers a fired event to every agent, including the one that fired it. Each agent buffers the events that
 //! target its node, and lists them without querying a server.
 
+use std::net::SocketAddr;
+
 use super::Services;
 use crate::agent::context::Context;
 use crate::api::event::{self as api, Event};
@@ -21,6 +23,9 @@ const CONSUL: &str = "consul";
 /// The name of the internal event that the leader fires after a snapshot restore. The event is hidden from event
 /// listings.
 const RESTORED: &str = "_lictor-restored";
+
+/// The maximum number of agents that get a job's event directly. The coordinator names fewer nodes in one event.
+const MAX_DIRECT_RECEIVERS: usize = 128;
 
 /// Fires an event that makes all agents compare their registrations with the restored catalog.
 pub(crate) fn announce_restore(cx: &Context, gossip: &mut Gossip, rng: &mut Rng) {
@@ -45,11 +50,25 @@ pub(crate) fn check(cx: &Context, event: &Event) -> Result<(), Error> {
 /// Assigns the event an ID and broadcasts it through gossip.
 pub(crate) fn fire(cx: &Context, gossip: &mut Gossip, rng: &mut Rng, event: Event) -> Result<Event, Error> {
     let event = Event { id: rng.uuid(), time: LamportTime::default(), ..event };
-    let fired = gossip.fire(cx.now, event::encode(&event));
+    let receivers = direct_receivers(gossip, &event);
+    let fired = gossip.fire_to(cx.now, event::encode(&event), &receivers);
     fired.map(|_| event).map_err(|why| match why {
         FireError::TooLarge { limit, .. } => Error::EventTooLarge { limit },
         FireError::Leaving => Error::Leaving,
     })
+}
+
+/// Returns the addresses of the live members that a job's event selects by name, unless there are too many.
+fn direct_receivers(gossip: &Gossip, event: &Event) -> Vec<SocketAddr> {
+    if !Announcement::is_event(&event.name) || event.node_filter.is_empty() {
+        return Vec::new();
+    }
+    let Ok(audience) = Audience::of(event) else { return Vec::new() };
+
+    let live = gossip.members().filter(|member| member.state.is_live());
+    let selected = live.filter(|member| audience.may_have_node(member.name.as_str()));
+    let addresses: Vec<_> = selected.map(|member| member.address).take(MAX_DIRECT_RECEIVERS + 1).collect();
+    if addresses.len() > MAX_DIRECT_RECEIVERS { Vec::new() } else { addresses }
 }
 
 /// A user event that has reached this agent.

@@ -118,13 +118,13 @@ impl Purpose {
             Request::Kv(kv::Request::Keys { prefix, .. }) if *prefix == case.key("") => Self::List,
             Request::Kv(kv::Request::DeleteTree { prefix }) if *prefix == case.key("") => Self::DeleteKeys,
             Request::Kv(kv::Request::Get { .. }) => Self::Read,
-            Request::Event(event::Request::Fire(event)) if case.names_targets() => {
+            Request::Event(event::Request::Fire(event))
+                if case.names_targets() || event.node_filter != case.options.node =>
+            {
                 let names = event.node_filter.replace(['^', '(', ')', '$', '\\'], "");
                 Self::Fire(names.split('|').map(str::to_owned).collect())
             }
-            Request::Event(event::Request::Fire(event)) if event.node_filter == case.options.node => {
-                Self::Fire(Vec::new())
-            }
+            Request::Event(event::Request::Fire(_)) => Self::Fire(Vec::new()),
             other => return Err(violation!("exec/known-requests", "the coordinator sent {other:?}")),
         })
     }

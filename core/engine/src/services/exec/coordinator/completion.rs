@@ -6,6 +6,10 @@ use super::rollout::Rollout;
 use super::{Coordinator, CoordinatorEvent, NodeResult, NodeStatus, Outcome, Purpose, SkipReason, Skipped, Summary};
 use crate::time::Instant;
 
+/// The explanation for the silence of an agent whose gossip tags are invisible.
+const SILENT_REMOTE_AGENT: &str = "the agent did not acknowledge the job: it may be down, or its token may lack key:write \
+                                   for the job's keys. If it has remote exec disabled, exclude it with -node";
+
 impl Coordinator {
     /// Gives up on nodes that have timed out during a rollout. Each node has its own deadline.
     pub(super) fn drop_silent_nodes(&mut self, now: Instant) {
@@ -34,7 +38,8 @@ impl Coordinator {
             self.nodes.last_seen(name).map_or(started_at, |seen| seen.max(started_at)).max(self.listening_since);
         // Nodes that start together share their deadline, because the events of a large job take a while to spread.
         let since = if self.options.is_rolling() { since } else { since.max(self.quiet_since) };
-        since + if self.nodes.has_acknowledged(name) { 2 * self.options.wait } else { self.options.wait }
+        let timeout = if self.nodes.has_acknowledged(name) { 2 * self.options.wait } else { self.options.wait };
+        (since + timeout).max(self.reminder_deadline(Some(name)))
     }
 
     /// Updates the rollout after a node has reported its exit code.
@@ -75,7 +80,8 @@ impl Coordinator {
     /// Returns the time at which the job's idle timeout expires.
     pub(super) fn quiet_end(&self) -> Instant {
         let is_running = self.nodes.acknowledged > self.nodes.completed;
-        self.quiet_since + if is_running { 2 * self.options.wait } else { self.options.wait }
+        let timeout = if is_running { 2 * self.options.wait } else { self.options.wait };
+        (self.quiet_since + timeout).max(self.reminder_deadline(None))
     }
 
     /// Returns whether the job's idle timeout is running. The timeout is suspended while the coordinator could miss
@@ -123,11 +129,15 @@ impl Coordinator {
             results: self.nodes.results().collect(),
             ..self.summary_of_skipped()
         };
-        // A node must respond if it was addressed by name or advertises remote execution. Any other node may have
-        // remote execution disabled.
-        let must_answer = |node| self.rollout.is_some() || self.expected.exec_enabled.contains(node);
+        // A node must respond if it was addressed by name or is a Lictor agent. Any other node may have remote
+        // execution disabled.
+        let must_answer = |node| self.rollout.is_some() || self.expected.must_answer.contains(node);
         for node in &summary.silent {
             match must_answer(node) {
+                true if self.is_remote_datacenter() => {
+                    let reason = SILENT_REMOTE_AGENT.to_owned();
+                    summary.results.push(NodeResult { reason, ..NodeResult::new(node, NodeStatus::Silent) });
+                }
                 true => summary.results.push(NodeResult::new(node, NodeStatus::Silent)),
                 // Skipping every target would report success for a command that ran nowhere.
                 false if summary.acknowledged == 0 => {
@@ -145,7 +155,9 @@ impl Coordinator {
         }
         summary.results.sort_by(|a, b| a.node.cmp(&b.node));
         summary.skipped.sort_by(|a, b| a.node.cmp(&b.node));
-        let ran_nowhere = self.rollout.is_some() && summary.results.is_empty();
+        // As in Consul, a plain job may succeed if no node matches, or if all matching nodes have opted out.
+        let has_missed_node = summary.skipped.iter().any(|skipped| skipped.reason != SkipReason::Disabled);
+        let ran_nowhere = summary.results.is_empty() && (self.rollout.is_some() || has_missed_node);
         let success = summary.is_success() && summary.failures().next().is_none() && !ran_nowhere;
         let outcome = if success { Outcome::Success } else { Outcome::Unsuccessful };
         self.notify(CoordinatorEvent::Finished(summary));

@@ -37,7 +37,7 @@ impl Coordinator {
         };
         for nodes in batches {
             self.quiet_since = now;
-            self.fire(nodes);
+            self.fire(&nodes);
         }
     }
 }

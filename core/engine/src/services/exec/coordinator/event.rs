@@ -165,8 +165,8 @@ impl Summary {
 pub enum Outcome {
     /// The job succeeded, which means all of the following:
     ///
-    /// - If the job had targets, at least one node acknowledged it.
-    /// - Every node that advertises remote execution acknowledged the job. In a rollout, all nodes must acknowledge it.
+    /// - At least one node acknowledged the job, unless all matching nodes have remote execution disabled.
+    /// - Every live Lictor agent among the targets acknowledged the job. In a rollout, all nodes must acknowledge it.
     /// - The command succeeded on every node that acknowledged the job.
     Success,
     /// The job did not succeed on at least one node.

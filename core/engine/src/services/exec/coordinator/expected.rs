@@ -4,9 +4,9 @@
 //! each agent keeps its own entries up to date. For a remote datacenter, both members and services come from the
 //! catalog.
 //!
-//! A member advertises in a gossip tag whether it has remote execution enabled. If remote execution is enabled, the
-//! member must respond. If it is disabled, no response is expected. A node that matches the filters but is not expected
-//! to respond is *skipped*, and the reason is recorded.
+//! A Lictor agent must respond, unless its gossip tag shows that remote execution is disabled. A remote datacenter's tags
+//! are invisible, so all of its live agents must respond. A node that matches the filters but is not expected to respond
+//! is *skipped*, and the reason is recorded.
 //!
 //! With access control enabled, the catalog silently hides the services that the token may not read. If nodes are
 //! selected by service, the resulting list is therefore never considered complete.
@@ -66,6 +66,8 @@ pub(super) struct Lookup {
     /// The number of members in the local datacenter, as reported by the coordinator's agent. `None` if unknown.
     member_count: Option<usize>,
     is_remote: bool,
+    /// Whether the coordinator's agent is Lictor, which cannot federate with Consul.
+    is_lictor: bool,
     /// Whether the catalog may hide services.
     has_access_control: bool,
     read: ReadOptions,
@@ -78,8 +80,8 @@ pub(super) struct Lookup {
     to_look_up: VecDeque<String>,
     pending: usize,
     found: BTreeSet<String>,
-    /// The members that advertise remote execution.
-    exec_enabled: BTreeSet<String>,
+    /// The members that are known to be Lictor agents.
+    lictor_agents: BTreeSet<String>,
     certain: bool,
     /// Whether the lookup ended early with a partial result.
     ended_early: bool,
@@ -94,8 +96,8 @@ pub(super) struct Expected {
     pub(super) nodes: BTreeSet<String>,
     /// Whether the list is complete.
     pub(super) certain: bool,
-    /// The expected nodes that advertise remote execution. Consul agents never advertise it.
-    pub(super) exec_enabled: BTreeSet<String>,
+    /// The expected nodes whose silence fails the job. A Consul agent may have remote execution disabled without saying so.
+    pub(super) must_answer: BTreeSet<String>,
     /// The nodes that match the filters but are not expected to respond.
     pub(super) skipped: BTreeMap<String, SkipReason>,
 }
@@ -116,6 +118,7 @@ impl Lookup {
             is_required: options.addresses_nodes(command) || options.dry_run,
             member_count: None,
             is_remote: false,
+            is_lictor: false,
             has_access_control: false,
             read,
             first_requests,
@@ -124,7 +127,7 @@ impl Lookup {
             to_look_up: VecDeque::new(),
             pending: 0,
             found: BTreeSet::new(),
-            exec_enabled: BTreeSet::new(),
+            lictor_agents: BTreeSet::new(),
             certain: false,
             ended_early: false,
             failure: None,
@@ -133,8 +136,9 @@ impl Lookup {
 
     /// Records information about the coordinator's agent. `is_remote` indicates that the job runs in a remote
     /// datacenter.
-    pub(super) fn handle_agent_info(&mut self, info: &agent::AgentInfo, is_remote: bool) {
+    pub(super) fn handle_agent_info(&mut self, info: &agent::AgentInfo, is_remote: bool, is_lictor: bool) {
         self.is_remote = is_remote;
+        self.is_lictor = is_lictor;
         self.agent.clone_from(&info.config.node_name);
         self.has_access_control = !info.config.acl_datacenter.is_empty();
         let members = info.stats.get("serf_lan").and_then(|lan| lan.get("members"));
@@ -176,6 +180,7 @@ impl Lookup {
             (LookupRequest::Nodes, Ok(Response::Checks(checks))) => {
                 for check in checks.value.iter().filter(|check| check.id == SERF_CHECK_ID) {
                     self.members.insert(check.node.clone());
+                    self.lictor_agents.extend(self.is_lictor.then(|| check.node.clone()));
                     if check.status == CRITICAL {
                         self.unavailable.insert(check.node.clone(), SkipReason::Down);
                     }
@@ -223,7 +228,7 @@ impl Lookup {
         };
         self.members.insert(name.clone());
         self.unavailable.extend(reason.map(|reason| (name.clone(), reason)));
-        self.exec_enabled.extend((tag(EXEC_TAG) == Some("1")).then(|| name.clone()));
+        self.lictor_agents.extend((!is_old || tag(EXEC_TAG).is_some()).then(|| name.clone()));
         // The coordinator's agent fires the event. With access control, any server may fire it instead.
         let may_fire = *name == self.agent || self.has_access_control && tag("role") == Some("consul");
         if self.is_named && is_old && may_fire && member.status == MemberStatus::Alive {
@@ -272,9 +277,9 @@ impl Lookup {
                 self.selected.iter().flatten().filter(is_external).map(|name| (name.clone(), SkipReason::NoAgent)),
             );
         }
-        let exec_enabled = self.exec_enabled.intersection(&nodes).cloned().collect();
+        let must_answer = self.lictor_agents.intersection(&nodes).cloned().collect();
         let reads_catalog = self.by_service || self.selection.is_some();
         let may_lack_nodes = self.is_remote || self.ended_early || (reads_catalog && self.has_access_control);
-        Expected { nodes, certain: self.certain && !may_lack_nodes, exec_enabled, skipped }
+        Expected { nodes, certain: self.certain && !may_lack_nodes, must_answer, skipped }
     }
 }

@@ -15,6 +15,7 @@
 //!    collect output over the direct stream, the job specifies an inbox on that agent (`collecting.rs`).
 //! 4. Fire an event (`announcement.rs`) that announces the job, either to all agents or in batches (`rollout.rs`).
 //!    With a health gate, the health of the whole service decides which nodes start (`health_guard.rs`).
+//!    Announce the job again to the targets that stay silent (`reminders.rs`).
 //! 5. Watch the job's keys, and read and report new ones (`nodes.rs`).
 //! 6. Finish when all expected nodes have finished. If other nodes may still respond, finish after an idle timeout,
 //!    which doubles while any node is known to be running the command.
@@ -34,6 +35,7 @@ mod health_watch;
 mod lines;
 mod nodes;
 mod options;
+mod reminders;
 mod requests;
 mod results;
 mod rollout;
@@ -46,7 +48,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::api::event::Event;
 use crate::api::exec::{Inbox, NAMED_SESSION_PREFIX};
 use crate::api::kv::PutMode;
 use crate::api::session::{Behavior, NewSession, Ttl};
@@ -66,8 +67,9 @@ use health_watch::HealthWatch;
 pub use lines::Lines;
 use nodes::{KeyToRead, Nodes};
 pub use options::{Canary, DEFAULT_HEALTH_WAIT, DEFAULT_WAIT, DEFAULT_WAIT_REPL, LONGEST_WAIT, Options, OptionsError};
+use reminders::Reminders;
 pub use results::{NodeResult, SkipReason, Skipped};
-use rollout::{Rollout, exact_match_pattern};
+use rollout::Rollout;
 use service_lock::LockScope;
 
 /// The interval between session renewals.
@@ -99,6 +101,8 @@ enum Purpose {
     /// Looks for targets that have left.
     ReadMembers,
     FireEvent(Vec<String>),
+    /// Announces the job again to silent targets.
+    Remind,
     ListKeys,
     /// Reads a key that appeared in a listing. Only a consistent read can prove that the key has been deleted.
     ReadKey(KeyToRead, Consistency),
@@ -155,6 +159,7 @@ pub struct Coordinator {
     /// The event that announces the job. It is set once the job has been encoded.
     announcement: Option<Announcement>,
     nodes: Nodes,
+    reminders: Reminders,
     rollout: Option<Rollout>,
     /// The health of the service, if the job is a health-gated rollout.
     health: Option<HealthWatch>,
@@ -208,6 +213,7 @@ impl Coordinator {
             path: None,
             announcement: None,
             nodes: Nodes::default(),
+            reminders: Reminders::default(),
             rollout: None,
             health: None,
             min_healthy_time: Duration::ZERO,
@@ -250,7 +256,7 @@ impl Coordinator {
             Phase::Discovering | Phase::Preparing => self.renew_at,
             Phase::Replicating(until) => (*until).min(self.renew_at),
             Phase::Running if self.is_idle_timer_running() => {
-                self.renew_at.min(self.next_end()).min(self.refresh_health_at())
+                self.renew_at.min(self.next_end()).min(self.next_reminder()).min(self.refresh_health_at())
             }
             // The idle timeout is suspended while the coordinator waits for a response or for the user.
             Phase::Running => {
@@ -329,9 +335,9 @@ impl Coordinator {
         match (purpose, response) {
             (Purpose::AgentInfo, Response::AgentInfo(info)) => {
                 self.agent = Some((info.config.node_name.clone(), info.config.datacenter.clone()));
-                self.lookup.handle_agent_info(&info, self.is_remote_datacenter());
                 let collects = info.stats.get("exec").and_then(|exec| exec.get("collects"));
                 let is_lictor = collects.is_some_and(|collects| collects == "true");
+                self.lookup.handle_agent_info(&info, self.is_remote_datacenter(), is_lictor);
                 self.can_collect = is_lictor && !self.is_remote_datacenter();
                 self.wants_details |= is_lictor;
             }
@@ -370,6 +376,7 @@ impl Coordinator {
                 if let Some(rollout) = &mut self.rollout {
                     rollout.handle_fired(&nodes, now);
                 }
+                self.await_acknowledgements(now, &nodes);
                 self.notify(CoordinatorEvent::Fired { event: event.id, nodes });
             }
             (Purpose::ListKeys, Response::KvKeys(read)) => self.handle_listing(now, read.meta.index, &read.value),
@@ -386,7 +393,7 @@ impl Coordinator {
             }
             (Purpose::OpenInbox, Response::Inbox(inbox)) => self.handle_inbox(now, Some(inbox)),
             (Purpose::Collect, Response::Collected(pieces)) => self.handle_collected(now, pieces),
-            (Purpose::RenewSession | Purpose::CloseInbox, _) => {}
+            (Purpose::RenewSession | Purpose::CloseInbox | Purpose::Remind, _) => {}
             (purpose, response) => self.fail(now, format!("Unexpected response to {purpose:?}: {response:?}")),
         }
     }
@@ -418,6 +425,7 @@ impl Coordinator {
             Purpose::RenewSession => "Failed to renew session",
             Purpose::Lookup(_)
             | Purpose::ReadMembers
+            | Purpose::Remind
             | Purpose::OpenInbox
             | Purpose::Collect
             | Purpose::CloseInbox
@@ -584,20 +592,14 @@ impl Coordinator {
         self.quiet_since = now;
         self.listening_since = now;
         if self.rollout.is_none() {
-            self.fire(Vec::new());
+            self.fire(&[]);
         }
         self.request_for(Purpose::ListKeys);
         self.continue_running(now);
     }
 
-    fn fire(&mut self, nodes: Vec<String>) {
-        let Some(announcement) = &self.announcement else { return };
-        let mut event =
-            Event { name: announcement.event_name(), payload: announcement.payload(), ..self.options.event() };
-        if !nodes.is_empty() {
-            event.node_filter = exact_match_pattern(&nodes);
-        }
-        self.request_in_datacenter(Purpose::FireEvent(nodes), api::event::Request::Fire(event));
+    fn fire(&mut self, nodes: &[String]) {
+        self.announce(Purpose::FireEvent(nodes.to_vec()), nodes);
     }
 
     fn handle_listing(&mut self, now: Instant, index: Index, keys: &[Bytes]) {
@@ -620,6 +622,9 @@ impl Coordinator {
     fn report(&mut self, now: Instant, events: Vec<CoordinatorEvent>) {
         for event in events {
             self.quiet_since = now;
+            if let CoordinatorEvent::Acknowledged(node) = &event {
+                self.reminders.handle_acknowledgement(now, node);
+            }
             let ended = match &event {
                 CoordinatorEvent::Ended { node, code } => Some((node.clone(), *code == 0)),
                 CoordinatorEvent::Acknowledged(node)
@@ -659,6 +664,7 @@ impl Coordinator {
             // here.
             self.request_for(Purpose::ListKeys);
         }
+        self.remind(now);
         self.drop_silent_nodes(now);
         // A health-gated rollout starts nodes only when it has just read the service's health.
         if self.health.is_none() {
@@ -673,6 +679,9 @@ impl Coordinator {
     }
 
     fn notify(&mut self, event: CoordinatorEvent) {
+        if matches!(event, CoordinatorEvent::Stopped { .. }) {
+            self.reminders.stop();
+        }
         self.undelivered += 1;
         self.outputs.push_back(Output::Event(event));
     }

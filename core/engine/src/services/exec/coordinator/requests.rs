@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::nodes::KeyToRead;
+use super::rollout::exact_match_pattern;
 use super::{Coordinator, LISTING_WAIT, Output, Purpose, RequestId};
+use crate::api::event::Event;
 use crate::api::{self, Call, ReadOptions, Request};
 
 impl Coordinator {
@@ -49,6 +51,17 @@ impl Coordinator {
             _ => return,
         };
         self.request_in_datacenter(purpose, request);
+    }
+
+    /// Fires the job's event for these nodes. If `nodes` is empty, the job's filters select the nodes.
+    pub(super) fn announce(&mut self, purpose: Purpose, nodes: &[String]) {
+        let Some(announcement) = &self.announcement else { return };
+        let mut event =
+            Event { name: announcement.event_name(), payload: announcement.payload(), ..self.options.event() };
+        if !nodes.is_empty() {
+            event.node_filter = exact_match_pattern(nodes);
+        }
+        self.request_in_datacenter(purpose, api::event::Request::Fire(event));
     }
 
     /// Makes a request to the datacenter in which the job runs.

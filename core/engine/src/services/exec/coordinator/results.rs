@@ -91,7 +91,7 @@ pub enum SkipReason {
     Unable,
     /// The node is in the catalog but is not a gossip member.
     NoAgent,
-    /// The agent did not respond, and does not advertise whether it has remote execution enabled.
+    /// A Consul agent did not respond. Consul does not advertise whether remote execution is enabled.
     NoAnswer,
     /// The rollout stopped before it reached the node.
     RolloutStopped,

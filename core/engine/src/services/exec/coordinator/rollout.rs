@@ -10,6 +10,11 @@ use crate::time::Instant;
 /// Consul's limit of 512 bytes.
 const NAMES_BYTES: usize = 200;
 
+/// Returns the space that a job's other filters leave for the node names in one event.
+pub(super) fn max_name_bytes(options: &Options) -> usize {
+    NAMES_BYTES.saturating_sub(options.service.len() + options.tag.len())
+}
+
 /// The state of a rollout.
 #[derive(Debug)]
 pub(super) struct Rollout {
@@ -57,7 +62,7 @@ impl Rollout {
             started_canaries: BTreeSet::new(),
             tolerated_failures: options.max_failures,
             stopped: false,
-            max_name_bytes: NAMES_BYTES.saturating_sub(options.service.len() + options.tag.len()),
+            max_name_bytes: max_name_bytes(options),
         }
     }
 
@@ -229,7 +234,7 @@ pub(super) fn exact_match_pattern(names: &[String]) -> String {
     }
 }
 
-fn quoted(name: &str) -> String {
+pub(super) fn quoted(name: &str) -> String {
     let mut quoted = String::with_capacity(name.len());
     for character in name.chars() {
         if "\\.+*?()|[]{}^$".contains(character) {
