@@ -25,6 +25,11 @@ class Intended:
 
 INTENDED = [
     Intended(
+        r"GET /v1/openapi\.json.*",
+        r"body\..*\.Timeout\.description changes from .*",
+        "A check without a timeout waits 10 s, as in Consul. The shorter default failed healthy services.",
+    ),
+    Intended(
         "lictor validate with max_protocol=13",
         "is refused: .*max_protocol.*",
         "Protocol 14 is the oldest that agents speak. Raising the limit silently would prevent the intended rollback.",

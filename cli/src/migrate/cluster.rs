@@ -107,7 +107,9 @@ fn catalog_checks(client: &Client, report: &mut Report) -> Result<(), Error> {
     };
     for CatalogCheck { node, id, r#type, definition } in checks {
         if r#type == "session" {
-            let why = format!("under Lictor, this check of the node {node} would no longer follow its session");
+            let why = format!(
+                "under Lictor, this check of the node {node} would be critical, and could not follow its session"
+            );
             report.problem("check", &id, why);
         }
         for field in UNSTORED_FIELDS.into_iter().filter(|field| is_set(&definition[*field])) {

@@ -7,7 +7,6 @@ mod placement;
 mod rehearsal;
 mod report;
 mod settings;
-mod timeouts;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -96,21 +95,11 @@ impl Check {
 
         let takeover = takeover.unwrap_or_default();
         let (settings, tls) = daemon::check_options(&self.config_file, &self.config_format).unwrap_or_default();
-        if settings.default_timeout.is_none() {
-            let checks = cluster::get(&client, "agent/checks").unwrap_or_default();
-            timeouts::examine(
-                &agent["DebugConfig"],
-                &checks,
-                config.as_ref().map(|config| (config, &takeover)),
-                &mut report,
-            );
-        }
-
         match config {
             _ if !self.rehearse => report.note(rehearsal::KIND, "", "no health check was run: add -rehearse"),
             None => report.unchecked(rehearsal::KIND, INVALID_CONFIGURATION),
             Some(config) => {
-                let checks = migration::rehearsal::checks_with(&config, settings, &takeover);
+                let checks = migration::rehearsal::checks(&config, settings, &takeover);
                 if let Err(error) = rehearsal::rehearse(&client, &checks, &tls, &mut report) {
                     report.unchecked(rehearsal::KIND, error);
                 }

@@ -1,8 +1,10 @@
 //! `lictor services register`: registers services from options or from configuration files.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use hyper::Method;
+use lictor_core::case::without_case;
 use serde_json::{Map, Value, json};
 
 use crate::client::{Client, Options};
@@ -84,6 +86,13 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         }
         (false, _) => {
             let services = super::from_files(&args.files)?;
+            let mut ids = BTreeSet::new();
+            if let Some(service) = services.iter().find(|service| !ids.insert(without_case(&service.id).into_owned())) {
+                return Err(CommandError::error(format!(
+                    "two services have the ID {:?}: give each service its own id, which defaults to its name",
+                    service.id
+                )));
+            }
             services.into_iter().map(|service| (service.name, service.body)).collect()
         }
     };

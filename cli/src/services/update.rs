@@ -14,7 +14,7 @@ use crate::{flags, help};
     disable_help_flag = true,
     long_about = "Changes the tags, metadata or weights of a service, on the agent that it was registered with. Its\n\
                   checks and everything else stay as they are. A service from the agent's own configuration keeps the\n\
-                  change until the next reload or restart.\n\n    \
+                  change until its definition there changes.\n\n    \
                   $ lictor services update -id=web -add-tag=canary -remove-tag=stable\n    \
                   $ lictor services update -id=web -meta=version=1.4 -passing-weight=10"
 )]

@@ -15,6 +15,9 @@ use lictor_core::protocol::Protocol;
 use lictor_core::store::catalog::{CatalogTopic, Name};
 use uuid::Uuid;
 
+/// A part of the error for a check whose ID is in use by another service, or by the node.
+pub const CHECK_IN_USE: &str = "already belongs to";
+
 /// A node with its services and checks.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -263,6 +266,11 @@ impl Writer<'_> {
                     check.service_name.clone_from(&service.ok_or(Error::MissingServiceRegistration)?.name);
                 }
                 let id = Name::of(&it.id);
+                // A check stays with its service or its node. Only the leader's own check can change its owner.
+                let is_taken = rows.checks.get(&id).is_some_and(|old| !same_name(&old.service_id, &it.service_id));
+                if is_taken && self.protocol >= Protocol::V15 && !same_name(&it.id, health::SERF_CHECK_ID) {
+                    return Err(Error::BadDefinition(CHECK_IN_USE.to_owned()));
+                }
                 let check = updated!(rows.checks.get(&id), check);
                 rows.checks.insert(id, check);
             }

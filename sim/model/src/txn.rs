@@ -82,6 +82,7 @@ fn completed(mut record: Record, writes: bool) -> Result<Record, String> {
         _ if record.node().is_empty() => "Must provide node",
         Record::Service(service) if writes && service.name.is_empty() => "Must provide service name",
         Record::Check(check) if writes && check.id.is_empty() => "Must provide CheckID",
+        Record::Check(check) if writes && check.kind == "session" => "not supported",
         Record::Check(check)
             if writes && !["", "unknown", "passing", "warning", "critical"].contains(&&*check.status) =>
         {

@@ -1,12 +1,13 @@
 //! Simulates an administrator who maintains the agents. The administrator registers node checks, reloads configuration
-//! files, joins agents, restarts them gracefully and queries the cluster. After an agent acknowledges a change, the
-//! workload reads the change back from that agent. The catalog checkers verify that the change reaches the catalog.
+//! files, updates their services, joins agents, restarts them gracefully and queries the cluster. After an agent
+//! acknowledges a change, the workload reads the change back from that agent. The catalog checkers verify that the change
+//! reaches the catalog.
 
 use std::net::SocketAddr;
 
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
 use lictor_core::api::catalog::{self, Filter, Meta};
-use lictor_core::api::{ReadOptions, Request, Response, coordinate, health, snapshot, status};
+use lictor_core::api::{ReadOptions, Request, Response, ServiceUpdate, coordinate, health, snapshot, status};
 use lictor_core::rng::Rng;
 use lictor_core::snapshot::Decoder;
 use lictor_core::time::Duration;
@@ -14,16 +15,15 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload, access, json, read};
-use crate::check::CheckOutcome;
+use crate::check::file_updates::{FileUpdates, UPDATED};
 use crate::check::snapshot::saved_equals_model;
-use crate::check::window::Window;
+use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::Severity;
 use crate::kernel::host::host_at;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
-use crate::tally::exempts;
 use crate::{require, violation};
 
 /// The registry entry of this workload.
@@ -73,11 +73,17 @@ impl Administrator {
     fn draw(rng: &mut Rng, world: &mut World, host: usize) -> Request {
         let read = ReadOptions::default();
         let may_restart = world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full;
+        let updatable = world.hosts[host].config.local.definitions.services.iter().find(|it| it.name == SERVICE);
         match rng.below(17) {
             0 | 1 => {
                 let (name, ttl) = (CHECK.to_owned(), Duration::from_secs(3_600));
                 agent::Request::RegisterCheck(Box::new(CheckDefinition { name, ttl, ..CheckDefinition::default() }))
                     .into()
+            }
+            3 if let Some(service) = updatable => {
+                let set_meta = Meta::from([(UPDATED.to_owned(), "yes".to_owned())]);
+                let update = ServiceUpdate { id: service.id.clone(), set_meta, ..ServiceUpdate::default() };
+                agent::Request::UpdateService(Box::new(update)).into()
             }
             2 | 3 => agent::Request::DeregisterCheck { id: CHECK.to_owned() }.into(),
             4 | 5 => {
@@ -125,8 +131,6 @@ impl Administrator {
         };
         let own = &world.hosts[call.host].config.datacenter;
         self.counts.changes += u64::from(self.done.is_some());
-        let is_empty = matches!(response, Response::LocalChecks(all) if all.is_empty())
-            || matches!(response, Response::LocalServices(all) if all.is_empty());
         let is_right = match (response, &self.done) {
             (Response::LocalChecks(checks), Some(done)) => {
                 checks.iter().any(|check| check.id == CHECK) == matches!(done, agent::Request::RegisterCheck(_))
@@ -159,7 +163,7 @@ impl Administrator {
             _ => true,
         };
         require!(
-            is_right || exempts("admin/reads-own-writes", is_empty && Window::of(world, call).may_hide()),
+            is_right,
             "admin/reads-own-writes",
             [Host(call.host)],
             "{} answered {:?} with {response:?}, although these changes had already completed: {:?}",
@@ -217,6 +221,10 @@ impl Traffic for Administrator {
 impl Workload for Administrator {
     fn name(&self) -> &'static str {
         "administrator"
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        vec![Box::new(FileUpdates::default())]
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

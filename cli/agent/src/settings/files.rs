@@ -1,5 +1,6 @@
 //! Reads and merges JSON and HCL configuration files. The files in a directory are read in order of their names.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -79,11 +80,13 @@ impl Files {
 pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, String> {
     let mut files = Files::default();
     let mut skipped = Vec::new();
+    let mut listed = Vec::new();
     for path in paths {
-        for file in list_files(path, format, &mut skipped)? {
-            let parsed = read_file(&file, format)?;
-            files.add(&file.display().to_string(), parsed);
-        }
+        listed.extend(list_files(path, format, &mut skipped)?);
+    }
+    for file in without_repeats(listed) {
+        let parsed = read_file(&file, format)?;
+        files.add(&file.display().to_string(), parsed);
     }
     files.spellings.check(&files.config)?;
 
@@ -92,6 +95,15 @@ pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, S
     skipped.retain(|file| !fs::canonicalize(file).is_ok_and(|file| in_use.contains(&file)));
     files.warnings.splice(0..0, skipped.iter().map(|file| skip_warning(file)));
     Ok(files)
+}
+
+/// Keeps only the last mention of each file. A file that two options name would otherwise repeat the IDs of its services.
+fn without_repeats(mut files: Vec<PathBuf>) -> Vec<PathBuf> {
+    let mut seen = BTreeSet::new();
+    files.reverse();
+    files.retain(|file| seen.insert(fs::canonicalize(file).unwrap_or_else(|_| file.clone())));
+    files.reverse();
+    files
 }
 
 /// Returns the canonical paths of the existing certificate and key files that the settings name.

@@ -16,6 +16,9 @@ pub const CRITICAL: &str = "critical";
 /// The status of a check without a result.
 pub const UNKNOWN: &str = "unknown";
 
+/// The type of a check that follows a session in Consul. Lictor refuses such a check.
+pub const SESSION_CHECK: &str = "session";
+
 /// The value that matches all states in [`Request::State`].
 pub const ANY: &str = "any";
 

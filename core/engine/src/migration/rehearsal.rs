@@ -9,17 +9,7 @@ use crate::services::registrations::imported::{self, NetworkRun};
 
 /// Returns all checks in the configuration files and in the imported directory, by ID. Only a network check has a run.
 #[must_use]
-pub fn checks(config: &Config, takeover: &Takeover) -> BTreeMap<String, Option<CheckRun>> {
-    checks_with(config, CheckSettings::default(), takeover)
-}
-
-/// Returns the [`checks`] of an agent that has these settings.
-#[must_use]
-pub fn checks_with(
-    config: &Config,
-    settings: CheckSettings,
-    takeover: &Takeover,
-) -> BTreeMap<String, Option<CheckRun>> {
+pub fn checks(config: &Config, settings: CheckSettings, takeover: &Takeover) -> BTreeMap<String, Option<CheckRun>> {
     let configured = |NetworkRun { run, takes_default_timeout }| {
         let timeout = settings.default_timeout.filter(|_| takes_default_timeout).unwrap_or(run.timeout);
         CheckRun { timeout, ..run }

@@ -20,8 +20,8 @@ pub const MAX_OUTPUT_BYTES: usize = 32 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CheckSettings {
-    /// The timeout of HTTP, TCP, gRPC and HTTP/2 checks that specify none (`check_default_timeout`). `None` selects the
-    /// check's interval, up to ten seconds.
+    /// The timeout of HTTP, TCP, gRPC and HTTP/2 checks that specify none (`check_default_timeout`). `None` selects
+    /// ten seconds.
     pub default_timeout: Option<Duration>,
     /// The number of output bytes that a check keeps (`check_output_max_size`), up to [`MAX_OUTPUT_BYTES`].
     pub output_bytes: usize,

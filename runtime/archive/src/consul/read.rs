@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
 
 use lictor_core::api::catalog::{ServiceAddress, ServiceDetails, Weights};
+use lictor_core::api::health::{CRITICAL, SESSION_CHECK};
 use lictor_core::api::{catalog, coordinate, kv, operator, prepared, session};
 use lictor_core::coordinate::Coordinate;
 use lictor_core::duration;
@@ -217,11 +218,13 @@ impl Reader {
             timeout: Duration::from_nanos(it.timeout),
             deregister_critical_service_after: Duration::from_nanos(it.deregister_critical_service_after),
         });
+        // The check cannot follow its session, so a passing status would outlive that session.
+        let status = if check.kind == SESSION_CHECK { CRITICAL.to_owned() } else { check.status };
         catalog::Check {
             node: node.to_owned(),
             id: check.check_id,
             name: check.name,
-            status: check.status,
+            status,
             notes: check.notes,
             output: check.output,
             service_id: check.service_id,
@@ -270,6 +273,7 @@ impl Reader {
             lock_delay: Duration::from_nanos(session.lock_delay).min(MAX_LOCK_DELAY),
             behavior,
             check_lists: Some(lists).filter(|lists| !lists.service.is_empty()),
+            agent: None,
             ttl,
             create_index: Index(session.create_index),
         });

@@ -122,9 +122,8 @@ fn check_scripts_without_agent_rules(rng: &mut Rng) -> CheckOutcome {
         };
 
         let adds_script = !command.is_empty() && registered != Some((owner, command));
-        // Replacing the node's check also needs access to the node.
-        let concerns_node = owner.is_empty() || registered.is_some_and(|(owner, _): (&str, _)| owner.is_empty());
-        let is_allowed = !adds_script || token == "root" || token == WEB && !concerns_node;
+        let is_taken = registered.is_some_and(|(other, _): (&str, _)| other != owner);
+        let is_allowed = !is_taken && (!adds_script || token == "root" || token == WEB && !owner.is_empty());
         let is_done = cluster.call(0, with_token(token, request))? == DONE;
         same!(RULE, is_done, is_allowed, "whether {token:?} may register {command:?} for {owner:?}");
         if is_done {

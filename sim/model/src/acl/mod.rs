@@ -79,6 +79,7 @@ impl Default for Tables {
 pub fn agrees(actual: &Reply, expected: &Reply) -> bool {
     match (actual, expected) {
         (Err(Error::Invalid(text)), Err(Error::Invalid(part)))
+        | (Err(Error::BadDefinition(text)), Err(Error::BadDefinition(part)))
         | (Err(Error::LoginDenied(text)), Err(Error::LoginDenied(part))) => text.contains(part),
         _ => actual == expected,
     }

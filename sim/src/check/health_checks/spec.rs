@@ -148,7 +148,8 @@ fn run(rng: &mut Rng, number: u64, definition: &mut CheckDefinition, options: &m
     let timeout = match kind {
         _ if !definition.timeout.is_zero() => definition.timeout,
         CheckKind::Command(_) | CheckKind::Docker { .. } => COMMAND_TIMEOUT,
-        _ => CONNECTION_TIMEOUT.min(interval),
+        CheckKind::Udp { .. } => CONNECTION_TIMEOUT.min(interval),
+        _ => CONNECTION_TIMEOUT,
     };
     let mut by = Connection::default();
     by.tcp_by_tls = matches!(kind, CheckKind::Tcp { .. }) && options.tcp_use_tls;

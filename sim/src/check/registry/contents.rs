@@ -69,14 +69,15 @@ impl Contents {
         self.restored.contains(id) || self.checks.get(id).is_some_and(|check| check.notes.starts_with(SHORT_TTL))
     }
 
-    /// Returns the effect of a request, or `None` if the request needs a service or check that does not exist.
+    /// Returns the effect of a request, or `None` if the request needs a service or check that does not exist, or
+    /// would take a check from another service or from the node.
     pub(super) fn after(&self, request: &Request) -> Option<Effect> {
         let mut effect = Effect { contents: self.clone(), services: Vec::new(), checks: Vec::new() };
         match request {
-            Request::RegisterService(definition) => drop(effect.define_service(definition)),
+            Request::RegisterService(definition) => drop(effect.define_service(definition)?),
             Request::UpdateService(update) => effect.update_service(self.services.get(&update.id)?.clone(), update),
             Request::ReplaceService(definition) => {
-                let id = effect.define_service(definition);
+                let id = effect.define_service(definition)?;
                 let defined = effect.checks.clone();
                 effect.remove_checks(|it| it.service_id == id && it.kind != MAINTENANCE && !defined.contains(&it.id));
             }
@@ -142,8 +143,9 @@ impl Contents {
 }
 
 impl Effect {
-    /// Registers a service with the checks in its definition, and returns the service's ID.
-    fn define_service(&mut self, definition: &ServiceDefinition) -> String {
+    /// Registers a service with the checks in its definition, and returns the service's ID. Returns `None` if a check is
+    /// refused.
+    fn define_service(&mut self, definition: &ServiceDefinition) -> Option<String> {
         let ServiceDefinition { id, name, tags, address, port, enable_tag_override, meta, checks, mut details, .. } =
             definition.clone();
         let id = or(&id, &name);
@@ -179,9 +181,9 @@ impl Effect {
                 ..check.clone()
             };
             let previous = self.contents.checks.get(&check.id).cloned();
-            self.define_check(check, previous.as_ref());
+            self.define_check(check, previous.as_ref())?;
         }
-        id
+        Some(id)
     }
 
     fn update_service(&mut self, mut service: Service, update: &ServiceUpdate) {
@@ -209,9 +211,13 @@ impl Effect {
         self.contents.insert_service(service);
     }
 
-    /// Registers a check, with the status of `previous` if given. Returns `None` if the check's service is missing.
+    /// Registers a check, with the status of `previous` if given. Returns `None` if the check's service is missing, or if
+    /// the ID belongs to another owner.
     fn define_check(&mut self, definition: CheckDefinition, previous: Option<&Check>) -> Option<()> {
         let CheckDefinition { id, name, notes, service_id, status, .. } = definition;
+        if self.contents.checks.get(&id).is_some_and(|old| old.service_id != service_id) {
+            return None;
+        }
         let service_name =
             if service_id.is_empty() { String::new() } else { self.contents.services.get(&service_id)?.name.clone() };
         let check = Check {

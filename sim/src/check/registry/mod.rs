@@ -3,6 +3,7 @@
 //!
 //! - A request changes exactly what the model states, and a refused request changes nothing.
 //! - A request fails for a missing service or check if and only if that object is missing.
+//! - A registration fails if and only if it would take a check from another service or from the node.
 //! - A read returns the registered services and checks.
 //! - After a restart, each service and check has its last acknowledged definition or a later one.
 //! - After a restart, a check is critical for lack of an update, or has a status that it had before.
@@ -20,10 +21,10 @@ use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::CRITICAL;
 use lictor_core::api::{Error, Reply, Response};
 use lictor_core::registrations::Registrations;
+use lictor_model::catalog::CHECK_IN_USE;
 
 use super::CheckOutcome;
 use crate::require;
-use crate::tally::exempts;
 use contents::{Contents, Effect};
 
 /// The names of the services that the model covers.
@@ -74,10 +75,11 @@ fn definition(check: &Check) -> Check {
     Check { status: String::new(), output: String::new(), service_name: String::new(), ..check.clone() }
 }
 
-/// Returns whether a reply reports a missing object exactly if the request has no `effect` for that reason.
-const fn fits(reply: &Reply, effect: Option<&Effect>) -> bool {
+/// Returns whether a reply reports a missing object or a taken ID exactly if the request has no `effect` for that reason.
+fn fits(reply: &Reply, effect: Option<&Effect>) -> bool {
     let is_not_found = matches!(reply, Err(Error::NoTtl(_) | Error::NoSuchService(_) | Error::ServiceNotRegistered(_)));
-    if effect.is_some() { !is_not_found } else { reply.is_err() }
+    let is_taken = matches!(reply, Err(Error::BadDefinition(text)) if text.contains(CHECK_IN_USE));
+    if effect.is_some() { !is_not_found && !is_taken } else { reply.is_err() }
 }
 
 /// Describes the first difference between two contents. Ignores the status of a check that may have changed by
@@ -150,14 +152,12 @@ impl Registry {
         }
     }
 
-    /// Checks the reply to the open request. `local` is `None` if the agent has stopped since it replied. `may_hide` is
-    /// true if a down policy may have taken the client's permissions.
+    /// Checks the reply to the open request. `local` is `None` if the agent has stopped since it replied.
     pub(crate) fn check_reply(
         &mut self,
         local: Option<&Registrations>,
         request: &Request,
         reply: &Reply,
-        may_hide: bool,
     ) -> CheckOutcome {
         let Some(before) = self.before.take() else { return Ok(()) };
         let effect = before.after(request);
@@ -174,7 +174,7 @@ impl Registry {
             self.restored.remove(id);
         }
         if let (Ok(response), true) = (reply, request.is_read()) {
-            check_read(&before, request, response, may_hide)?;
+            check_read(&before, request, response)?;
         }
 
         let Some(actual) = local.map(|local| Contents::new(local.services(), local.checks())) else { return Ok(()) };
@@ -250,7 +250,7 @@ impl Registry {
     }
 }
 
-fn check_read(before: &Contents, request: &Request, response: &Response, may_hide: bool) -> CheckOutcome {
+fn check_read(before: &Contents, request: &Request, response: &Response) -> CheckOutcome {
     let (services, checks): (Vec<&Service>, Vec<&Check>) = match response {
         Response::LocalServices(services) => (services.iter().collect(), Vec::new()),
         Response::LocalChecks(checks) => (Vec::new(), checks.iter().collect()),
@@ -264,10 +264,9 @@ fn check_read(before: &Contents, request: &Request, response: &Response, may_hid
         service.is_some_and(|service| check.service_tags != service.tags.as_deref().unwrap_or_default())
     };
     let wrong_tags = checks.iter().find(has_wrong_tags).map(|check| format!("{check:?} lacks its service's tags"));
-    let is_empty = services.is_empty() && checks.is_empty();
     let wrong = difference(&Contents::new(services, checks), &before.shown_by(request), before).or(wrong_tags);
     require!(
-        wrong.is_none() || exempts("registration/read-matches-model", may_hide && is_empty),
+        wrong.is_none(),
         "registration/read-matches-model",
         [],
         "gave a wrong reply to {request:?}: {}",

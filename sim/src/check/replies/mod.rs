@@ -82,14 +82,6 @@ fn is_denied(world: &World, call: &OpenCall, reply: &Reply) -> bool {
     })
 }
 
-/// Returns whether a reply is what a token without permissions gets. Such a token can still see the `consul` service.
-fn shows_nothing(reply: &Reply) -> bool {
-    match reply {
-        Ok(Response::ServiceNames(read)) => read.value.keys().all(|name| name == health::SERVER_SERVICE),
-        _ => lictor_core::store::QueryResult { index: Index(0), changed: Index(0), reply: reply.clone() }.is_empty(),
-    }
-}
-
 fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
     let index = match reply {
         Ok(Response::Txn(outcome)) => outcome.read.map(|meta| meta.index),
@@ -110,10 +102,10 @@ fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome
     let has_index = |expected| index.is_none_or(|it| it == expected || it > expected && config.acl.is_on());
     let found = results.find(|(_, expected)| has_index(expected.index) && agrees(reply, &expected.reply));
     drop(results);
-    // No down policy permits managing ACLs, which it takes to see a prepared query's token, or a query without a name.
-    let hides_tokens = matches!(reply, Ok(Response::Queries(read))
-        if read.value.iter().any(|it| it.token == "<hidden>") || read.value.iter().all(|it| !it.name.is_empty()));
-    let is_down_policy = || world.may_miss_primary_since(call.invoked) && (hides_tokens || shows_nothing(reply));
+    // No down policy permits managing ACLs, which it takes to see a prepared query's token.
+    let hides_tokens =
+        matches!(reply, Ok(Response::Queries(read)) if read.value.iter().any(|it| it.token == "<hidden>"));
+    let is_down_policy = || world.may_miss_primary_since(call.invoked) && hides_tokens;
     require!(
         found.is_some() || exempts("reply/read-matches-model", is_down_policy()),
         "reply/read-matches-model",
@@ -146,7 +138,11 @@ fn depends_on_store(request: &Request, reply: &Reply) -> bool {
             | Error::MalformedImage(_)
             | Error::History { .. },
         ) => true,
-        Err(Error::Invalid(_)) => matches!(request, Request::Snapshot(_)),
+        // The leader refuses another cluster's snapshot without a log entry. `check::restores` judges that refusal.
+        Err(Error::Invalid(why)) => {
+            matches!(request, Request::Snapshot(_)) && !why.starts_with(snapshot::FOREIGN_SNAPSHOT)
+        }
+        Err(Error::BadDefinition(text)) => text.contains(lictor_model::catalog::CHECK_IN_USE),
         // These are Consul's texts. The other errors of this type concern only the request.
         Err(Error::BadQuery(text)) => {
             ["aliases an", "already exists", "non-existent"].iter().any(|it| text.contains(it))
@@ -218,18 +214,12 @@ fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcom
     let fits =
         |expected: &Reply| agrees(reply, expected) || !sees_everything(world, call) && is_filtered(reply, expected);
     let entry = entries().find(|step| step.effect.reply.as_ref().is_some_and(fits));
-    // The down policy can take a token's permissions between the proposal and the reply.
-    let has_lost_permissions = || {
-        world.hosts[call.host].config.acl.when_down != lictor_core::config::DownPolicy::Allow
-            && world.may_miss_primary_since(call.invoked)
-            && entries().any(|step| step.effect.reply.as_ref().is_some_and(|expected| is_filtered(reply, expected)))
-    };
     let may_skip_log = !matches!(reply, Ok(Response::Done(true))) || matches!(request, Request::Session(_));
     let may_be_unlogged = may_skip_log
         && model.states(call.floor, model.applied()).rev().any(|state| needs_no_entry(state, request, reply));
 
     require!(
-        entry.is_some() || may_be_unlogged || exempts("reply/write-matches-model", has_lost_permissions()),
+        entry.is_some() || may_be_unlogged,
         "reply/write-matches-model",
         [],
         "no log entry explains the reply to a write\n    found: {:.2000}\n    entries of this write, with their \

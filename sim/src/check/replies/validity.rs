@@ -38,6 +38,9 @@ fn registration_flaws(Registration { node, service, checks }: &Registration, nee
         if check.id.is_empty() && check.name.is_empty() {
             flaws.push(Error::UnnamedCheck);
         }
+        if check.kind == "session" {
+            flaws.push(Error::BadDefinition("the type \"session\" is not supported".to_owned()));
+        }
         if !["", "unknown", "passing", "warning", "critical"].contains(&check.status.as_str()) {
             flaws.push(Error::BadCheckStatus(check.status.clone()));
         }

@@ -86,7 +86,7 @@ pub(super) fn write(rng: &mut Rng, state: &State) -> catalog::Request {
         id: "alive".to_owned(),
         status: text(rng, STATUSES),
         output: rng.below(100).to_string(),
-        service_id: text(rng, &["main", "main", "main", ""]),
+        service_id: owner(rng, state, &name),
         ..records::check(rng, state, &name)
     });
     let registration = Box::new(Registration { node, service, checks: check.into_iter().collect() });
@@ -95,6 +95,12 @@ pub(super) fn write(rng: &mut Rng, state: &State) -> catalog::Request {
     } else {
         catalog::Request::Register(registration)
     }
+}
+
+/// Returns the service of a node's check `alive`. The store would refuse another owner for an existing check.
+fn owner(rng: &mut Rng, state: &State, node: &str) -> String {
+    let drawn = text(rng, &["main", "main", "main", ""]);
+    state.check(node, "alive").map_or(drawn, |stored| stored.service_id.clone())
 }
 
 /// Sorts the result of `request` by the distance from a random node, if the request supports `?near`.

@@ -58,10 +58,12 @@ impl LockClient {
         }
         let service =
             rng.one_in(3).then(|| Service { id: SERVICE.to_owned(), ..records::service(rng, &self.node, &[SERVICE]) });
+        // A registration that changed the check's owner would be refused, and end no session.
+        let owner = world.record.model.latest().check(&self.node, CHECK).map(|stored| stored.service_id.clone());
         let check = Check {
             id: CHECK.to_owned(),
             status: status.to_owned(),
-            service_id: service.as_ref().map_or_default(|service| service.id.clone()),
+            service_id: owner.or_else(|| service.as_ref().map(|service| service.id.clone())).unwrap_or_default(),
             ..records::check(rng, world.record.model.latest(), &self.node)
         };
 

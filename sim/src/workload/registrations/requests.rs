@@ -93,7 +93,7 @@ impl Draw<'_> {
         let name = if self.may_rename && self.rng.one_in(5) { *self.rng.pick(&SERVICE_NAMES) } else { name };
         let mut checks: Vec<_> = (0..*self.rng.pick(&[0, 1, 1, 2])).map(|_| self.check()).collect();
         if let Some(check) = checks.first_mut() {
-            // A check with one of these IDs moves between the services and the node.
+            // The services and the node compete for these IDs.
             check.id = rarely(self.rng, 4, &NODE_CHECKS);
         }
         // Client libraries send empty checks, which the agent skips.

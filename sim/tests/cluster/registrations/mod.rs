@@ -3,6 +3,7 @@
 mod agent;
 mod guarded;
 mod hidden;
+mod ownership;
 mod permissions;
 mod repairs;
 mod reports;

@@ -37,6 +37,7 @@ fn requests(cluster: &mut Cluster) -> usize {
 fn check_that_moves_to_a_service_leaves_the_catalog_with_that_service() {
     let mut cluster = with_two_services();
     cluster.stall(ME, SECOND / 10);
+    cluster.call_as(ME, "web", Request::DeregisterCheck { id: "roaming".to_owned() });
     cluster.call_as(ME, "web", register_check("b"));
     cluster.call_as(ME, "web", Request::DeregisterService { id: "b".to_owned() });
     assert!(cluster.run_until(SECOND * 2, |cluster| !has_check(cluster)));

@@ -6,7 +6,7 @@ use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
 use lictor_core::api::{Call, Error, ReadOptions, Reply, ServiceUpdate, acl};
 use lictor_sim::Cluster;
 
-use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster};
+use super::guarded::{ME, NODE, ROOT, checked, register, start_client, start_cluster};
 use super::service;
 use crate::support::{DONE, SECOND};
 
@@ -116,29 +116,35 @@ fn invalid_update_changes_nothing() {
 }
 
 #[test]
-fn reload_and_restart_restore_a_service_from_a_file() {
+fn update_of_a_service_from_a_file_lasts_until_its_definition_changes() {
     let web = ServiceDefinition { token: "web".into(), tags: Some(vec!["file".into()]), ..checked("web", "web") };
-    let definitions = Definitions { services: vec![web], checks: Vec::new() };
-    let mut cluster = start_cluster(|config| config.local.definitions = definitions.clone());
-    let reload = |cluster: &mut Cluster, definitions| {
-        assert_eq!(cluster.ask(ME, Request::Redefine(Box::new(definitions))), DONE);
-    };
-    for restarts in [false, true] {
-        assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
-        cluster.run(SECOND * 5);
-        assert_eq!(tags(&cluster, "web"), ["file", "a"]);
+    let files = |services| Definitions { services, checks: Vec::new() };
+    let original = files(vec![web.clone()]);
+    let mut cluster = start_cluster(|config| config.local.definitions = original.clone());
+    let load = |cluster: &mut Cluster, definitions: &Definitions, restarts: bool| {
         if restarts {
-            cluster.restart(ME);
+            cluster.kill(ME);
+            start_client(cluster, |config| config.local.definitions = definitions.clone());
         } else {
-            reload(&mut cluster, definitions.clone());
+            assert_eq!(cluster.ask(ME, Request::Redefine(Box::new(definitions.clone()))), DONE);
+            cluster.run(SECOND);
         }
-        cluster.run(SECOND * 5);
-        assert_eq!(tags(&cluster, "web"), ["file"]);
-    }
+    };
 
-    assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
-    reload(&mut cluster, Definitions::default());
-    assert_eq!(cluster.agent(ME).local().services().count(), 0);
+    for other in [files(vec![ServiceDefinition { port: 81, ..web }]), files(Vec::new())] {
+        for restarts in [false, true] {
+            assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
+            for restarts in [false, true, false] {
+                load(&mut cluster, &original, restarts);
+                assert_eq!(tags(&cluster, "web"), ["file", "a"]);
+            }
+
+            load(&mut cluster, &other, restarts);
+            assert_eq!(cluster.agent(ME).local().services().count(), other.services.len());
+            load(&mut cluster, &original, true);
+            assert_eq!(tags(&cluster, "web"), ["file"]);
+        }
+    }
 }
 
 #[test]
@@ -193,5 +199,5 @@ fn single_tags_change_the_catalogs_current_tags_and_survive_a_reload() {
     assert_eq!(cluster.ask(ME, Request::Redefine(Box::new(definitions))), DONE);
     cluster.run(SECOND);
     assert_eq!(tags(&cluster, "web"), ["last"]);
-    assert_eq!(in_catalog(&cluster, "web").details, None);
+    assert_eq!(in_catalog(&cluster, "web").weights().passing, 5);
 }

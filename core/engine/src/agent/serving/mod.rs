@@ -23,6 +23,7 @@
 //! | `write.rs` | validates and proposes writes |
 //! | `check_reports.rs` | validates the check results that an agent sends with its own token |
 //! | `takeover.rs` | holds the writes of two agents with one name, and ends the replaced agent's sessions |
+//! | `moved_checks.rs` | removes a check's row before its agent registers the check for another owner |
 //! | `quota.rs` | checks writes against the quota for stored data |
 //! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
 //! | `forward.rs` | forwards calls to other agents |
@@ -51,6 +52,7 @@ mod load;
 mod local;
 mod local_memory;
 mod local_tokens;
+mod moved_checks;
 mod new_tokens;
 mod offload;
 mod outdated;
@@ -60,6 +62,7 @@ mod quota;
 mod read;
 mod replies;
 mod resolution;
+mod restore;
 mod retry;
 mod revocation;
 mod settle;

@@ -188,9 +188,13 @@ impl Agent {
         if let Err(error) = Leadership::complete_command(&mut command, caller, authority, gossip, &self.store) {
             return self.calls.reply(ticket, Err(error));
         }
-        if !self.admit_to_node(ticket, &command) {
+        if let Err(error) = self.complete_restore(&mut command) {
+            return self.calls.reply(ticket, Err(error));
+        }
+        if !self.admit_to_node(ticket, &mut command) {
             return;
         }
+        self.release_moved_checks(ticket, &command);
         if let Command::Acl(change) = &mut command
             && !authorize::keeps_tokens(&self.cx.config)
         {

@@ -6,15 +6,15 @@
 //! | 1. delete the files of removed services | checks without a service, which are discarded |
 //! | 2. store the statuses of TTL checks | the old definitions, so a new definition never meets an old status |
 //! | 3. write the checks, those with the worst status last | the worst of the old checks, or all new checks |
-//! | 4. write the services | all new checks |
+//! | 4. write the services, and write or delete their updates | all new checks |
 //! | 5. delete the files of removed checks | all new checks, and some old ones |
 //! | 6. delete the statuses of removed checks | statuses without a check, which are discarded |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Registrations;
-use super::persisted::{CHECKS, STATES, StateFileChange, delete};
-use super::registry::{Check, Origin};
+use super::persisted::{CHECKS, STATES, StateFileChange, UPDATES, delete};
+use super::registry::{Check, Origin, Service};
 use super::state_files::Severity;
 use super::sync::Item;
 
@@ -24,6 +24,7 @@ pub(crate) struct Change {
     /// The services and checks whose earlier changes must be stored first. The empty service ID stands for the node.
     pub(super) items: BTreeSet<Item>,
     services: BTreeMap<String, StateFileChange>,
+    updates: BTreeMap<String, StateFileChange>,
     checks: BTreeMap<String, CheckFile>,
     /// The IDs of the removed checks that may have a stored status.
     removed_states: BTreeSet<String>,
@@ -41,6 +42,19 @@ impl Change {
     pub(super) fn set_service(&mut self, id: &str, file: StateFileChange) {
         self.items.insert(Item::Service(id.to_owned()));
         self.services.insert(id.to_owned(), file);
+    }
+
+    /// Records a write or deletion of the file with the updates of a service from a configuration file.
+    pub(super) fn set_update(&mut self, id: &str, file: StateFileChange) {
+        self.items.insert(Item::Service(id.to_owned()));
+        self.updates.insert(id.to_owned(), file);
+    }
+
+    /// Records the deletion of the stored updates of a service that is being replaced or removed.
+    pub(super) fn discard_update(&mut self, old: Option<&Service>) {
+        if let Some(old) = old.filter(|old| old.origin == Origin::File && old.updated.is_some()) {
+            self.set_update(&old.entry.id, delete(UPDATES, &old.entry.id));
+        }
     }
 
     /// Records a write or deletion of the file of a check of `service`. `old` is the check that has had the ID so far.
@@ -69,7 +83,10 @@ impl Change {
     }
 
     pub(super) fn has_files(&self) -> bool {
-        !self.services.is_empty() || !self.checks.is_empty() || !self.removed_states.is_empty()
+        !self.services.is_empty()
+            || !self.updates.is_empty()
+            || !self.checks.is_empty()
+            || !self.removed_states.is_empty()
     }
 
     /// Returns whether both changes can be stored as one. Checks that have moved between services may have no safe order
@@ -81,6 +98,7 @@ impl Change {
     pub(super) fn merge(&mut self, later: Self) {
         self.items.extend(later.items);
         self.services.extend(later.services);
+        self.updates.extend(later.updates);
         self.removed_states.extend(later.removed_states);
         for (id, mut check) in later.checks {
             // The disk may still have the check from before both changes.
@@ -107,6 +125,7 @@ impl Registrations {
         files.extend(checks.iter().filter_map(|(id, _)| self.state_for_registration(id)));
         files.extend(checks.iter().map(|(_, check)| check.file.clone()));
         files.extend(services);
+        files.extend(change.updates.values().cloned());
         files.extend(removed_checks.iter().map(|(_, check)| check.file.clone()));
 
         for id in &change.removed_states {

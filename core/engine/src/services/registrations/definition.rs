@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use serde::Serialize;
 
 use super::alias::Alias;
+use super::ownership::require_unique_ids;
 use super::registry::Origin;
 use crate::api::Error;
 use crate::api::agent::{CheckDefinition, CheckOptions, Definitions, LaterKinds, ServiceDefinition};
@@ -22,7 +23,7 @@ use crate::peers::wire;
 use crate::services::check_run::{CheckKind, Command, Connection};
 use crate::time::Duration;
 
-/// The default timeout of network checks, such as HTTP and TCP. It is capped at the check's interval.
+/// The default timeout of network checks, such as HTTP and TCP.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout of script and Docker checks.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,7 +103,7 @@ pub(super) struct ValidService {
 /// Validates the definitions in the configuration files. Does not check for conflicts with registrations from clients.
 ///
 /// # Errors
-/// Returns the error of the first invalid definition.
+/// Returns the error of the first invalid definition, or of the first repeated ID.
 pub fn check_definitions(definitions: &Definitions, options: &config::Local) -> Result<(), Error> {
     judge(definitions, options, Origin::File)
 }
@@ -116,15 +117,17 @@ pub fn judge(definitions: &Definitions, options: &config::Local, origin: Origin)
         let id = if id.is_empty() { name } else { id };
         Error::BadDefinition(format!("Failed to register {what} '{id}': {error}"))
     };
+    let mut services = Vec::new();
     for service in &definitions.services {
         let valid = validate_service(service, options, origin);
-        valid.map_err(|error| named("service", [&service.id, &service.name], error))?;
+        services.push(valid.map_err(|error| named("service", [&service.id, &service.name], error))?);
     }
+    let mut checks = Vec::new();
     for check in &definitions.checks {
         let valid = validate_check(check, options, origin);
-        valid.map_err(|error| named("check", [&check.id, &check.name], error))?;
+        checks.push(valid.map_err(|error| named("check", [&check.id, &check.name], error))?);
     }
-    Ok(())
+    if origin == Origin::File { require_unique_ids(&services, &checks) } else { Ok(()) }
 }
 
 /// Validates a service definition and fills in its defaults.
@@ -222,19 +225,20 @@ pub(super) fn status_source(check: &CheckDefinition, options: &config::Local) ->
     let (kind, default) = if check.interval.is_zero() {
         return None;
     } else if !check.http.is_empty() {
-        (http(check), CONNECTION_TIMEOUT.min(interval))
+        (http(check), CONNECTION_TIMEOUT)
     } else if !check.tcp.is_empty() {
-        (CheckKind::Tcp { address: check.tcp.clone() }, CONNECTION_TIMEOUT.min(interval))
+        (CheckKind::Tcp { address: check.tcp.clone() }, CONNECTION_TIMEOUT)
     } else if !grpc.is_empty() {
         let (address, service) = grpc.split_once('/').unwrap_or((grpc, ""));
         let (address, service) = (address.to_owned(), service.to_owned());
         let tls_skip_verify = check.tls_skip_verify;
-        (CheckKind::Grpc { address, service, tls: *grpc_use_tls, tls_skip_verify }, CONNECTION_TIMEOUT.min(interval))
+        (CheckKind::Grpc { address, service, tls: *grpc_use_tls, tls_skip_verify }, CONNECTION_TIMEOUT)
     } else if !udp.is_empty() {
+        // A silent UDP check passes at its timeout, so a longer timeout would only delay its results.
         (CheckKind::Udp { address: udp }, CONNECTION_TIMEOUT.min(interval))
     } else if !h2ping.is_empty() {
         let (tls, tls_skip_verify) = (!h2ping_without_tls, check.tls_skip_verify);
-        (CheckKind::H2Ping { address: h2ping, tls, tls_skip_verify }, CONNECTION_TIMEOUT.min(interval))
+        (CheckKind::H2Ping { address: h2ping, tls, tls_skip_verify }, CONNECTION_TIMEOUT)
     } else if check.docker_container_id.is_empty() {
         (CheckKind::Command(command(check)?), COMMAND_TIMEOUT)
     } else {
@@ -602,7 +606,7 @@ mod tests {
             other => panic!("not probed: {other:?}"),
         };
         let tcp = |interval| CheckDefinition { tcp: "x:1".into(), interval, ..named("a") };
-        assert_eq!(plan(tcp(Duration::from_millis(10))), (seconds(1), seconds(1)));
+        assert_eq!(plan(tcp(Duration::from_millis(10))), (seconds(1), seconds(10)));
         assert_eq!(plan(tcp(seconds(60))), (seconds(60), seconds(10)));
         assert_eq!(plan(CheckDefinition { timeout: seconds(2), ..tcp(seconds(60)) }), (seconds(60), seconds(2)));
         let script = CheckDefinition { script: "true".into(), interval: seconds(5), ..named("a") };

@@ -66,6 +66,13 @@ pub enum RegistrationEvent {
         /// The reason.
         reason: Unreadable,
     },
+    /// A persisted check got a new ID, because the configuration files use its ID for another service or for the node.
+    Renamed {
+        /// The former ID of the check.
+        check: String,
+        /// The new ID.
+        to: String,
+    },
     /// A persisted check was deleted because its service is no longer registered.
     Orphan {
         /// The ID of the check.
@@ -135,6 +142,11 @@ impl fmt::Display for RegistrationEvent {
             Self::Unreadable { file, reason } => {
                 write!(f, "ignoring state file {file}, which cannot be read: {reason}")
             }
+            Self::Renamed { check, to } => write!(
+                f,
+                "renamed the registered check '{check}' to '{to}', because the configuration files give its ID to \
+                 another check: use a unique ID for each check"
+            ),
             Self::Orphan { check } => {
                 write!(f, "deleted check '{check}' because its service is no longer registered")
             }

@@ -20,6 +20,7 @@
 //! | `scripts.rs` | the script checks that the API accepts |
 //! | `registry.rs` | the registered services and checks |
 //! | `register.rs` | registration and deregistration |
+//! | `ownership.rs` | repeated IDs, and checks that would change their owner |
 //! | `update.rs` | updates of a service's tags, metadata and weights |
 //! | `capacity.rs`, `size.rs` | the limits on their number and memory |
 //! | `maintenance.rs` | maintenance mode |
@@ -60,6 +61,7 @@ mod item;
 mod local_health;
 mod maintenance;
 mod other_nodes;
+mod ownership;
 mod paging;
 mod persisted;
 mod register;

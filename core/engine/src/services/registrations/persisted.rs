@@ -3,6 +3,7 @@
 //! | path under `agent/` | content |
 //! |---|---|
 //! | `services/<hash of the ID>` | a service |
+//! | `updates/<hash of the ID>` | the updated form of a service from a configuration file |
 //! | `checks/<hash of the ID>` | a check, or maintenance mode |
 //! | `states/<hash of the ID>` | the status and deadline of a TTL check |
 
@@ -15,6 +16,7 @@ use crate::disk::state_file::seal;
 use crate::time::Duration;
 
 pub(super) const SERVICES: &str = "services/";
+pub(super) const UPDATES: &str = "updates/";
 pub(super) const CHECKS: &str = "checks/";
 pub(super) const STATES: &str = "states/";
 
@@ -65,6 +67,19 @@ impl PersistedCheck {
     }
 }
 
+/// A service from a configuration file with all of its updates, as stored in a state file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PersistedUpdate {
+    /// The [`fingerprint`] of the file's definition to which the updates apply.
+    pub(super) base: [u8; 16],
+    pub(super) service: ServiceDefinition,
+}
+
+/// Returns a hash of a service's definition, from which the checks have been removed.
+pub(super) fn fingerprint(service: &ServiceDefinition) -> [u8; 16] {
+    Uuid::new_v5(&Uuid::NAMESPACE_OID, &seal(service)).into_bytes()
+}
+
 /// The latest update of a TTL check, as stored in a state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PersistedState {
@@ -84,6 +99,11 @@ pub(super) fn file_name(folder: &str, id: &str) -> String {
 
 pub(super) fn persist_service(service: &ServiceDefinition) -> StateFileChange {
     StateFileChange { name: file_name(SERVICES, &service.id), content: Some(seal(service)) }
+}
+
+pub(super) fn persist_update(configured: &ServiceDefinition, service: &ServiceDefinition) -> StateFileChange {
+    let update = PersistedUpdate { base: fingerprint(configured), service: service.clone() };
+    StateFileChange { name: file_name(UPDATES, &service.id), content: Some(seal(&update)) }
 }
 
 pub(super) fn persist_check(id: &str, check: &PersistedCheck) -> StateFileChange {

@@ -7,6 +7,7 @@ use super::definition::{
     self, ScriptAuthor, StatusSource, ValidService, status_source, validate_check, validate_service,
 };
 use super::evidence::Evidence;
+use super::ownership::require_distinct_checks;
 use super::persisted::{CHECKS, SERVICES, StateFileChange, delete, persist_registered, persist_service};
 use super::registry::{Check, Origin, Service};
 use super::repeats::Thresholds;
@@ -38,8 +39,8 @@ impl Registrations {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::BadDefinition`] if the definition is invalid, or [`Error::Busy`] if there are too many services
-    /// or checks.
+    /// Returns [`Error::BadDefinition`] if the definition is invalid or has the ID of another owner's check, or
+    /// [`Error::Busy`] if there are too many services or checks.
     pub fn register_service(
         &mut self,
         now: Instant,
@@ -52,6 +53,8 @@ impl Registrations {
     /// Performs [`Self::register_service`] in memory.
     pub(crate) fn apply_service(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
         let mut valid = validate_service(definition, &self.options, Origin::Client)?;
+        require_distinct_checks(&valid.checks)?;
+        self.require_same_owners(&valid.checks)?;
         self.admit_scripts(&mut valid.checks)?;
         self.check_capacity_for_service(&valid, OmittedChecks::Stay)?;
         Ok(self.accept_service(now, valid))
@@ -60,6 +63,7 @@ impl Registrations {
     fn accept_service(&mut self, now: Instant, valid: ValidService) -> Change {
         let mut change = Change::default();
         change.set_service(&valid.service.id, persist_service(&valid.service));
+        change.discard_update(self.registry.service(&valid.service.id));
         for check in &valid.checks {
             change.set_check(&check.id, &check.service_id, self.registry.check(&check.id), persist_registered(check));
         }
@@ -89,6 +93,8 @@ impl Registrations {
     /// Performs [`Self::replace_service`] in memory.
     pub(crate) fn apply_replacement(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
         let mut valid = validate_service(definition, &self.options, Origin::Client)?;
+        require_distinct_checks(&valid.checks)?;
+        self.require_same_owners(&valid.checks)?;
         self.admit_scripts(&mut valid.checks)?;
         self.check_capacity_for_service(&valid, OmittedChecks::Go)?;
 
@@ -124,11 +130,11 @@ impl Registrations {
         Ok(change)
     }
 
-    /// Registers a check, replacing any check with the same ID. Returns the state files to write.
+    /// Registers a check, replacing its owner's check with the same ID. Returns the state files to write.
     ///
     /// # Errors
-    /// Returns [`Error::BadDefinition`] if the definition is invalid, [`Error::NoSuchService`] if its service is not
-    /// registered, or [`Error::Busy`] if there are too many checks.
+    /// Returns [`Error::BadDefinition`] if the definition is invalid or has the ID of another owner's check,
+    /// [`Error::NoSuchService`] if its service is not registered, or [`Error::Busy`] if there are too many checks.
     pub fn register_check(
         &mut self,
         now: Instant,
@@ -145,6 +151,7 @@ impl Registrations {
         if !check.service_id.is_empty() && self.registry.service(&check.service_id).is_none() {
             return Err(Error::NoSuchService(check.service_id));
         }
+        self.require_same_owners(std::slice::from_ref(&check))?;
         self.check_capacity_for_check(&check)?;
 
         let mut change = Change::default();
@@ -324,6 +331,7 @@ impl Registrations {
     pub(super) fn remove_service(&mut self, id: &str, change: &mut Change) {
         change.items.insert(Item::Service(id.to_owned()));
         let service = self.registry.remove_service(id);
+        change.discard_update(service.as_ref());
         self.are_aliases_stale = true;
         if service.is_none() && same_name(id, SERVER_SERVICE) {
             return;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Registrations;
 use super::change::Change;
 use super::definition::{ValidService, validate_check, validate_service};
+use super::ownership::require_unique_ids;
 use super::persisted::{SERVICES, StateFileChange, delete};
 use super::register::InitialStatus;
 use super::registry::Origin;
@@ -20,7 +21,8 @@ impl Registrations {
     /// exist keep their status, and an unchanged definition has no effect. Returns the state files to delete.
     ///
     /// # Errors
-    /// Returns the error of the first invalid definition, and leaves the registrations unchanged.
+    /// Fails without a change if a definition is invalid, if an ID is repeated, or if a check has the ID of a client's
+    /// check with another owner.
     pub fn reload(&mut self, now: Instant, definitions: &Definitions) -> Result<Vec<StateFileChange>, Error> {
         let change = self.apply_reload(now, definitions)?;
         Ok(self.ordered_files(&change))
@@ -45,10 +47,9 @@ impl Registrations {
             if old.is_some_and(|old| old.origin == Origin::Client) {
                 change.set_service(&service.id, delete(SERVICES, &service.id));
             }
-            // Registering the service again would reset the tags that `enable_tag_override` protects.
-            if old.and_then(|old| old.configured.as_deref()) == Some(&service) {
-                self.undo_updates(now, service);
-            } else {
+            // Registering the service again would undo its updates, and the tags that `enable_tag_override` protects.
+            if old.and_then(|old| old.configured.as_deref()) != Some(&service) {
+                change.discard_update(old);
                 self.put_service(now, ValidService { service, checks: Vec::new() }, Origin::File);
             }
             for check in checks {
@@ -101,6 +102,7 @@ impl Registrations {
             .collect::<Result<_, _>>()?;
         let checks: Vec<_> =
             definitions.checks.iter().map(|it| validate_check(it, options, Origin::File)).collect::<Result<_, _>>()?;
+        require_unique_ids(&services, &checks)?;
         let mut ids: BTreeSet<_> = services.iter().map(|valid| &valid.service.id).collect();
         let clients = self.registry.services().values().filter(|service| service.origin == Origin::Client);
         ids.extend(clients.map(|service| &service.entry.id));
@@ -108,6 +110,9 @@ impl Registrations {
             checks.iter().find(|check| !check.service_id.is_empty() && !ids.contains(&check.service_id))
         {
             return Err(Error::NoSuchService(orphan.service_id.clone()));
+        }
+        for check in services.iter().flat_map(|valid| &valid.checks).chain(&checks) {
+            self.require_no_client_check(check, &ids)?;
         }
         if ids.len() > self.options.services {
             return Err(Error::Busy { what: Busy::Services, limit: self.options.services as u64 });

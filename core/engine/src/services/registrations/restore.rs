@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::definition::{StatusSource, ValidService, status_source, validate_check, validate_service};
 use super::persisted::{
-    CHECKS, EXPIRED, PersistedCheck, PersistedState, SERVICES, STATES, StateFileChange, delete, file_name,
+    CHECKS, EXPIRED, PersistedCheck, PersistedState, PersistedUpdate, SERVICES, STATES, StateFileChange, UPDATES,
+    delete, file_name,
 };
 use super::register::InitialStatus;
 use super::registry::Origin;
@@ -44,6 +45,9 @@ impl Registrations {
                 }
             }
         }
+        for update in self.read::<PersistedUpdate>(files, UPDATES) {
+            obsolete.extend(self.restore_update(now, update));
+        }
         for service in self.read::<ServiceDefinition>(files, SERVICES) {
             if self.registry.service(&service.id).is_some() {
                 obsolete.push(delete(SERVICES, &service.id));
@@ -60,12 +64,16 @@ impl Registrations {
         }
 
         let mut stored = BTreeSet::new();
+        let mut displaced = Vec::new();
         for check in self.read::<PersistedCheck>(files, CHECKS) {
             let critical = check.id_if_critical().cloned();
-            let deletion = self.restore_check(now, check);
+            let deletion = self.restore_check(now, check, &mut displaced);
             stored.extend(critical.filter(|id| deletion.is_none() && self.has_ttl(id)));
             obsolete.extend(deletion);
         }
+        // The new files go first, so that an interruption loses no check.
+        let renamed: Vec<_> = displaced.into_iter().map(|check| self.restore_renamed(now, check)).collect();
+        obsolete.splice(..0, renamed);
         obsolete.extend(self.restore_states(now, files, &mut stored));
 
         self.replace_generated_checks(now);
@@ -150,15 +158,23 @@ impl Registrations {
         }
     }
 
-    /// Registers a check from a state file. If the file is obsolete, returns the change that deletes it.
-    fn restore_check(&mut self, now: Instant, persisted: PersistedCheck) -> Option<StateFileChange> {
+    /// Registers a check from a state file. If the file is obsolete, returns the change that deletes it. A check that needs
+    /// a new ID is added to `displaced` instead.
+    fn restore_check(
+        &mut self,
+        now: Instant,
+        persisted: PersistedCheck,
+        displaced: &mut Vec<CheckDefinition>,
+    ) -> Option<StateFileChange> {
         let (id, service) = match &persisted {
             PersistedCheck::Defined(check) | PersistedCheck::OfLaterKind(check, _) => {
                 (check.id.clone(), check.service_id.clone())
             }
             PersistedCheck::Maintenance { service, .. } => (maintenance::id_of(service), service.clone()),
         };
-        if self.registry.check(&id).is_some() {
+        let is_maintenance = matches!(persisted, PersistedCheck::Maintenance { .. });
+        let is_displaced = !is_maintenance && self.is_displaced_by_file(&id, &service);
+        if self.registry.check(&id).is_some() && !is_displaced {
             return Some(delete(CHECKS, &id));
         }
         if !service.is_empty() && self.registry.service(&service).is_none() {
@@ -176,6 +192,10 @@ impl Registrations {
         // The definition's initial status applied to the registration. `startup.rs` finds the current one.
         let check = CheckDefinition { status: CRITICAL.to_owned(), later, ..*check };
         if status_source(&check, &self.options).is_none() {
+            return Some(delete(CHECKS, &id));
+        }
+        if is_displaced {
+            displaced.push(check);
             return Some(delete(CHECKS, &id));
         }
         // A script that the settings now forbid is registered too. It never runs, and keeps its service critical.

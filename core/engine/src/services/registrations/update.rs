@@ -4,7 +4,9 @@ use super::Registrations;
 use super::capacity::OmittedChecks;
 use super::change::Change;
 use super::definition::{ValidService, validate_service};
-use super::persisted::persist_service;
+use super::persisted::{
+    PersistedUpdate, StateFileChange, UPDATES, delete, fingerprint, persist_service, persist_update,
+};
 use super::registry::{Origin, Service, Updated};
 use super::sync::{Item, Write, is_denial};
 use super::tag_edits::TagEdits;
@@ -24,8 +26,8 @@ pub(crate) enum CallerToken<'a> {
 impl Registrations {
     /// Registers the service `id` again with an update, in memory. Its checks are untouched.
     ///
-    /// A service from a configuration file stays one, so the next reload or restart undoes the update. As a stored
-    /// registration, the service would outlive its removal from the file, without its checks.
+    /// A service from a configuration file stays one, and its update lasts as long as its definition is unchanged. As a
+    /// stored registration, the service would outlive its removal from the file, without its checks.
     pub(crate) fn apply_update(
         &mut self,
         now: Instant,
@@ -51,6 +53,9 @@ impl Registrations {
         if origin == Origin::Client {
             change.set_service(id, persist_service(&valid.service));
         }
+        if let Some(configured) = &configured {
+            change.set_update(id, persist_update(configured, &valid.service));
+        }
         let tag_edits = self.unpublished_tag_edits(old).map(|edits| edits.followed_by(update));
         self.put_updated(now, valid, origin, Updated { tag_edits, spare_token });
         if let Some(service) = self.registry.service_mut(id) {
@@ -59,23 +64,20 @@ impl Registrations {
         Ok(change)
     }
 
-    /// Restores the definition of an updated service from its unchanged file. With `enable_tag_override`, the service
-    /// keeps its tags, as it does at a restart.
-    pub(super) fn undo_updates(&mut self, now: Instant, service: ServiceDefinition) {
-        let Some(old) = self.registry.service(&service.id).filter(|old| old.updated.is_some()) else { return };
-        let tags = old.entry.tags.clone();
-        let tag_edits = self.unpublished_tag_edits(old);
-        let keeps_tags = tag_edits.is_some();
+    /// Applies a stored update to a service from the configuration files. If the service's definition has changed or is
+    /// gone, returns the change that deletes the update.
+    pub(super) fn restore_update(&mut self, now: Instant, update: PersistedUpdate) -> Option<StateFileChange> {
+        let PersistedUpdate { base, service } = update;
         let id = service.id.clone();
-        let valid = ValidService { service, checks: Vec::new() };
-        self.put_updated(now, valid, Origin::File, Updated { tag_edits, spare_token: None });
-        if let Some(service) = self.registry.service_mut(&id) {
-            if keeps_tags {
-                service.entry.tags = tags;
-            } else {
-                service.updated = None;
-            }
+        let configured = self.registry.service(&id).and_then(|old| old.configured.clone());
+        if configured.as_deref().map(fingerprint) != Some(base) {
+            return Some(delete(UPDATES, &id));
         }
+
+        let valid = ValidService { service, checks: Vec::new() };
+        self.put_updated(now, valid, Origin::File, Updated { tag_edits: None, spare_token: None });
+        self.registry.service_mut(&id)?.configured = configured;
+        None
     }
 
     /// Returns the changes to a service's tags that the catalog lacks, or `None` without `enable_tag_override`.

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::Origin;
 use crate::api::agent::{CheckDefinition, Definitions, ServiceDefinition};
+use crate::api::health::SESSION_CHECK;
 use crate::config::Local;
 use crate::spelling::nearest;
 
@@ -160,6 +161,7 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
     let of = |key| field(value, key).filter(|found| !found.is_null());
     let listed = of("checks").and_then(Value::as_array).into_iter().flatten().filter(|check| !check.is_null());
     for (value, check) in listed.chain(of("check")).zip(&service.checks) {
+        refuse_session_check(value).map_err(refused)?;
         let own = CHECK_OF_SERVICE.remarks(value);
         // A definition with nothing to run is not a check. However, an unknown key suggests that it was meant as a
         // check and has a typo.
@@ -178,8 +180,16 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
 /// Fails if the check is invalid, with a message like that of [`judge_service`].
 pub fn judge_check(value: &Value, check: &CheckDefinition, origin: Origin) -> Result<Vec<String>, String> {
     let name = if check.name.is_empty() { &check.id } else { &check.name };
+    refuse_session_check(value).map_err(|why| format!("Failed to register check '{name}': {why}"))?;
     let definitions = Definitions { services: Vec::new(), checks: vec![check.clone()] };
     judge(&definitions, name, CHECK.remarks(value), origin)
+}
+
+fn refuse_session_check(check: &Value) -> Result<(), String> {
+    if field(check, "type").and_then(Value::as_str).is_some_and(|kind| kind.eq_ignore_ascii_case(SESSION_CHECK)) {
+        return Err("the check type \"session\" is not supported: use a TTL check instead".to_owned());
+    }
+    Ok(())
 }
 
 fn judge(

@@ -40,7 +40,7 @@ pub(super) struct Writer {
     /// The failed change that was last retried to find out whether the disk has space.
     probe: Option<u64>,
     last_number: u64,
-    /// The deletions of files that the agent found obsolete at its start. They precede all changes, and are not retried.
+    /// The changes to files that the agent found obsolete at its start. They precede all others, and are not retried.
     pub(super) obsolete: Vec<StateFileChange>,
 }
 

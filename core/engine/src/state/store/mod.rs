@@ -28,8 +28,8 @@
 //! their indexes, which may be higher than any index of this cluster. However, the indexes that clients see must never
 //! decrease. Clients therefore see the *visible* index of a log entry, which is its log index plus a *shift*. Each
 //! restore raises the shift, so that the restore's visible index exceeds all indexes in the image and all indexes
-//! reported so far. In later query results, both the reported and the precise index are at least the restore's index,
-//! so all blocked queries wake.
+//! reported so far. An image from another log also raises the index to the time of day in microseconds. In later
+//! query results, both the reported and the precise index are at least the restore's index, so all blocked queries wake.
 //!
 //! Create and modify indexes, `cas` conditions and tombstones all use visible indexes. The only exceptions are
 //! [`Store::index`] and values that are documented as log indexes. A restore drops all earlier tombstones, because
@@ -58,6 +58,7 @@ mod legacy;
 mod lock;
 mod paging;
 pub mod prepared;
+mod provenance;
 mod query;
 mod quota_grace;
 mod reads;
@@ -88,9 +89,11 @@ pub use contents::{Contents, Inconsistent};
 pub(crate) use growth::Tier;
 pub(crate) use layout::{grace_entry, split_epoch, with_epoch};
 pub use lock::Delay;
+pub use provenance::Provenance;
 pub use query::{StoreQuery, Topic};
 pub(crate) use quota_grace::QuotaGrace;
 pub use restore::Candidate;
+pub(crate) use restore::index_at;
 pub use session::SessionTopic;
 
 use acl::Tokens;
@@ -113,6 +116,8 @@ pub struct Store {
     restored_at: Index,
     /// The ID of the last restore, if any.
     restored: Option<Uuid>,
+    /// The IDs of the datacenters whose snapshots this cluster was rebuilt from, oldest first.
+    ancestors: Vec<Uuid>,
     /// The restore in progress.
     staging: Option<Staging>,
     kv: kv::Table,
@@ -214,7 +219,7 @@ impl Store {
         match command.upgraded() {
             command @ (Command::Stamped(_) | Command::History(_)) => self.execute_with_history(index, command),
             Command::RegisterV1(_) => unreachable!("the command was converted to its current version above"),
-            Command::Kv(command) => self.kv.apply(index, command, &self.sessions),
+            Command::Kv(command) => self.kv.apply(index, command, &self.sessions, self.protocol),
             Command::Expiry(command) => self.apply_expiry(index, *command),
             Command::SetAutopilot { mut settings, cas } => {
                 let shown = self.shown_autopilot();
@@ -241,6 +246,10 @@ impl Store {
             Command::UpdateCoordinates(nodes) => done(Ended::default(), self.catalog.update_coordinates(index, nodes)),
             Command::CreateSession(session) => self.create_session(index, *session),
             Command::DestroySession { id, .. } => done(self.end_sessions(index, [id]), BTreeSet::new()),
+            Command::BindSessions { agent, sessions } => {
+                self.sessions.bind(&sessions, agent);
+                done(Ended::default(), BTreeSet::new())
+            }
             Command::EndLockDelays(keys) => {
                 keys.iter().for_each(|(key, since)| self.kv.end_delay(key, *since));
                 Applied { response: Ok(api::Response::Done(true)), touched: Vec::new() }
@@ -278,6 +287,11 @@ impl Store {
             topics.extend(self.catalog.deregister(index, &api::catalog::Deregistration { node, ..Default::default() }));
         }
         done(self.end_invalid_sessions(index, affected), topics)
+    }
+
+    /// Returns whether the store refuses a write that would give a check to another owner.
+    pub(crate) fn keeps_check_owners(&self) -> bool {
+        legacy::checks_keep_their_owner(self.protocol)
     }
 
     /// Detects whether registering `node` is a rename. If so, returns the stored node, which has the same ID but

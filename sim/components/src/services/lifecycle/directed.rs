@@ -112,7 +112,7 @@ fn queued_runs(rng: &mut Rng, mut config: Config) -> CheckOutcome {
         }
     }
     timeouts.sort_unstable();
-    let expected = [vec![interval.min(SECOND * 10); 5], vec![SECOND * 30; 2]].concat();
+    let expected = [vec![interval.min(SECOND * 10)], vec![SECOND * 10; 4], vec![SECOND * 30; 2]].concat();
     same!("local/runs", timeouts, expected, "the default timeouts are");
     Ok(())
 }

@@ -76,6 +76,18 @@ pub(super) fn service(rng: &mut Rng, id: &str) -> (ServiceDefinition, catalog::S
     (definition, entry)
 }
 
+/// Returns the checks of the service `id` with the IDs that the agent gives them.
+pub(super) fn with_ids(id: &str, checks: &[CheckDefinition]) -> impl Iterator<Item = CheckDefinition> {
+    checks.iter().zip(1..).map(move |(check, number)| {
+        let check_id = match (check.id.as_str(), checks.len()) {
+            ("", 1) => format!("service:{id}"),
+            ("", _) => format!("service:{id}:{number}"),
+            (own, _) => own.to_owned(),
+        };
+        CheckDefinition { id: check_id, service_id: id.to_owned(), ..check.clone() }
+    })
+}
+
 /// Truncates a TTL update's output or an error message to `limit` bytes. Like the agent, appends
 /// `... (captured N of M bytes)` to a truncated text.
 pub(super) fn shortened(text: &str, limit: usize) -> String {

@@ -105,16 +105,23 @@ impl Test {
         self.local.checks().any(|check| check.notes == definition.notes)
     }
 
+    /// Returns whether a check's ID is in use by another service, or by the node.
+    fn is_taken(&self, check: &CheckDefinition) -> bool {
+        self.local.check(&check.id).is_some_and(|old| old.service_id != check.service_id)
+    }
+
     fn request(&mut self, rng: &mut Rng) -> CheckOutcome {
         let before = self.state();
         let service = *rng.pick(&SERVICES);
         let id = before.1.get(rng.below(4) as usize).map_or("missing", |check| &check.id);
         let mut is_forbidden = false;
+        let mut is_taken = false;
         let (what, result, has_effect) = match rng.below(18) {
             choice @ 0..4 => {
                 let (definition, entry) = draw::service(rng, service);
                 self.give(&definition.checks, true);
                 is_forbidden = !self.admits_service(service, &definition.checks);
+                is_taken = draw::with_ids(service, &definition.checks).any(|check| self.is_taken(&check));
                 let register =
                     if choice == 0 { Registrations::replace_service } else { Registrations::register_service };
                 let result = register(&mut self.local, self.now, &definition);
@@ -129,6 +136,7 @@ impl Test {
                 let check = self.repeated_script(rng).unwrap_or_else(|| draw::check(rng, id, owner));
                 self.give([&check], true);
                 is_forbidden = !self.admits(&check);
+                is_taken = self.is_taken(&check);
                 ("registering a check", self.local.register_check(self.now, &check), self.lists(&check))
             }
             8 => ("removing a service", self.local.deregister_service(service), self.local.service(service).is_none()),
@@ -160,6 +168,7 @@ impl Test {
         match result {
             Ok(changes) => {
                 require!(!is_forbidden, "local/script-policy", "{what} added a script: {:?}", self.state());
+                require!(!is_taken, "local/takes-effect", "{what} took the check of another owner from {before:?}");
                 require!(has_effect, "local/takes-effect", "{what} left {:?}", self.state());
                 self.write(changes);
             }
@@ -167,7 +176,7 @@ impl Test {
                 let local = &self.config.local;
                 let has_reason = match &error {
                     Error::Busy { .. } => before.1.len() + 2 > local.checks,
-                    Error::BadDefinition(_) => is_forbidden,
+                    Error::BadDefinition(_) => is_forbidden || is_taken,
                     Error::NoSuchService(id) | Error::ServiceNotRegistered(id) => self.local.service(id).is_none(),
                     error => matches!(error, Error::NoTtl(_)),
                 };
@@ -235,7 +244,10 @@ impl Test {
         }
         for old in checks.iter().filter(|old| self.is_from_api(old)) {
             let has_owner = old.service_id.is_empty() || self.local.service(&old.service_id).is_some();
-            let is_kept = self.local.check(&old.id).is_some_and(|new| new.notes == old.notes || !self.is_from_api(new));
+            let is_replaced =
+                self.local.check(&old.id).is_some_and(|new| !self.is_from_api(new) && new.service_id == old.service_id);
+            // A start gives a check a new ID if the files use its ID for another owner.
+            let is_kept = is_replaced || self.local.checks().any(|new| new.notes == old.notes);
             require!(is_kept || !has_owner, "local/durable", "{old:?} is lost");
         }
         Ok(())

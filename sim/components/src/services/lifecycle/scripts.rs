@@ -8,7 +8,7 @@ use lictor_core::state_file;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-use super::Test;
+use super::{Test, draw};
 use crate::harness::RngExt as _;
 
 /// The policies that a restart chooses from.
@@ -63,13 +63,8 @@ impl Test {
     /// Returns whether the policy lets a client register the service `id` with these checks.
     pub(super) fn admits_service(&mut self, id: &str, checks: &[CheckDefinition]) -> bool {
         let mut admits_all = true;
-        for (check, number) in checks.iter().zip(1..) {
-            let check_id = match (check.id.as_str(), checks.len()) {
-                ("", 1) => format!("service:{id}"),
-                ("", _) => format!("service:{id}:{number}"),
-                (own, _) => own.to_owned(),
-            };
-            admits_all &= self.admits(&CheckDefinition { id: check_id, service_id: id.to_owned(), ..check.clone() });
+        for check in draw::with_ids(id, checks) {
+            admits_all &= self.admits(&check);
         }
         admits_all
     }

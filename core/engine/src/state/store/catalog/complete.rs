@@ -4,12 +4,12 @@
 
 use crate::api::Error;
 use crate::api::catalog::{Check, Registration, Service};
-use crate::api::health::{CRITICAL, PASSING, UNKNOWN, WARNING};
+use crate::api::health::{CRITICAL, PASSING, SESSION_CHECK, UNKNOWN, WARNING};
 
 /// Validates a registration, and returns it with its IDs filled in.
 ///
 /// # Errors
-/// Fails if a required field is missing, or if a check has an invalid status.
+/// Fails if a required field is missing, or if a check has an invalid status or an unsupported type.
 pub(crate) fn registration(registration: &Registration) -> Result<Registration, Error> {
     if registration.node.address.is_empty() { Err(Error::MissingNodeOrAddress) } else { keeping_node(registration) }
 }
@@ -42,6 +42,12 @@ pub(super) fn check(check: &mut Check) -> Result<(), Error> {
     }
     if check.id.is_empty() {
         return Err(Error::UnnamedCheck);
+    }
+    if check.kind.eq_ignore_ascii_case(SESSION_CHECK) {
+        return Err(Error::BadDefinition(format!(
+            "check {:?} has the type \"session\", which is not supported: register a TTL check with an agent instead",
+            check.id
+        )));
     }
     match &*check.status {
         "" | UNKNOWN | PASSING | WARNING | CRITICAL => Ok(()),

@@ -19,6 +19,7 @@ mod load;
 mod modify_indexes;
 mod name;
 mod names;
+pub(crate) mod ownership;
 mod query;
 mod register;
 mod tables;

@@ -1,8 +1,9 @@
 //! Registration and deregistration of nodes, services and checks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::ownership::{changes_owner, id_in_use, node_of};
 use super::tables::Row;
 use super::{Catalog, CatalogTopic, Name, Path};
 use crate::api::Error;
@@ -21,8 +22,8 @@ impl Catalog {
     /// advances.
     ///
     /// # Errors
-    /// Fails without changing anything if a service or check has no ID, or if a check refers to a missing node or
-    /// service.
+    /// Fails without changing anything if a service or check has no ID, if a check refers to a missing node or
+    /// service, or if a check would change its owner.
     pub(in crate::state::store) fn register(
         &mut self,
         index: Index,
@@ -30,7 +31,7 @@ impl Catalog {
         active_protocol: Protocol,
     ) -> Result<Topics, Error> {
         // The changes are made in place, so that the entries of a batch share the tree nodes that they copy.
-        self.validate(&registration)?;
+        self.validate(&registration, active_protocol)?;
 
         let Registration { node, service, checks } = registration;
         let name = Name::of(&node.name);
@@ -93,14 +94,30 @@ impl Catalog {
     }
 
     /// Checks that all parts of a registration can be applied. Returns the error of the first part that cannot.
-    fn validate(&self, registration: &Registration) -> Result<(), Error> {
+    fn validate(&self, registration: &Registration, active_protocol: Protocol) -> Result<(), Error> {
         if registration.node.name.is_empty() {
             return Err(Error::MissingNode);
         }
         if let Some(service) = &registration.service {
             validate_service(service, true)?;
         }
-        registration.checks.iter().try_for_each(|check| self.validate_check(check, Some(registration)))
+
+        let mut earlier = BTreeMap::new();
+        for check in &registration.checks {
+            self.validate_check(check, Some(registration))?;
+            if !legacy::checks_keep_their_owner(active_protocol) {
+                continue;
+            }
+            let node = node_of(registration, check);
+            self.require_same_owner(node, check)?;
+            if registration.checks.len() > 1
+                && let Some(other) = earlier.insert((Name::of(node), Name::of(&check.id)), check)
+                && changes_owner(other, check)
+            {
+                return Err(id_in_use(&check.id, &other.service_id));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a check has an ID, and that its node and service exist or are added by its `registration`.

@@ -10,6 +10,7 @@ use crate::api::catalog::{Check, Node, Service};
 use crate::api::txn::{CatalogVerb, Record};
 use crate::id::Index;
 use crate::protocol::Protocol;
+use crate::state::store::legacy;
 
 impl Catalog {
     /// Performs one operation of a transaction, and returns the resulting record, or `None` for a deletion. Adds the
@@ -82,6 +83,9 @@ impl Catalog {
             }
             Record::Check(check) => {
                 self.validate_check(check, None)?;
+                if legacy::checks_keep_their_owner(active_protocol) {
+                    self.require_same_owner(&check.node, check)?;
+                }
                 self.register_check(index, &Name::of(&check.node), Check::clone(check), topics);
             }
         }

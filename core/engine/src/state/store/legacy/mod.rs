@@ -55,6 +55,12 @@ pub(super) fn checks_restore_condition(active: Protocol) -> bool {
     active >= Protocol::V10
 }
 
+/// Returns whether an empty store that receives a snapshot records the snapshot's datacenter ID. The images of earlier
+/// versions have no row for it.
+pub(super) fn records_ancestors(active: Protocol) -> bool {
+    active >= Protocol::V15
+}
+
 /// Returns whether a restore starts a lock delay for each lock and lock delay that it removes. In earlier versions, those
 /// keys can be locked at once.
 pub(super) fn restore_keeps_lock_delays(active: Protocol) -> bool {
@@ -106,6 +112,24 @@ pub(super) fn restore_suspends_quota(active: Protocol) -> bool {
 /// follow only hard limits, and do not record the age of the data.
 pub(super) fn quota_has_soft_limits(active: Protocol) -> bool {
     active >= Protocol::V13
+}
+
+/// Returns whether a write fails if it would give a check to another service, or move it between a service and the node.
+/// Earlier versions move the check.
+pub(super) fn checks_keep_their_owner(active: Protocol) -> bool {
+    active >= Protocol::V15
+}
+
+/// Returns whether a put that would store the current entry again leaves the key's modify index unchanged, and reports no
+/// change. Earlier versions treat every put as a change.
+pub(super) fn skips_unchanged_puts(active: Protocol) -> bool {
+    active >= Protocol::V15
+}
+
+/// Returns whether a write that key history cannot record is refused if it is a deletion, and otherwise loses only the
+/// history of its own keys. In earlier versions, every such write discards the history of the whole prefix.
+pub(super) fn protects_history(active: Protocol) -> bool {
+    active >= Protocol::V15
 }
 
 #[cfg(test)]

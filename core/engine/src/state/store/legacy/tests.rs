@@ -13,6 +13,7 @@ use uuid::Uuid;
 use crate::api::ReadOptions;
 use crate::api::acl::{self, ANONYMOUS, AuthMethod, Change, GLOBAL_READ_ONLY, Policy, Role, RuleSet, Token};
 use crate::api::catalog::{Check, Node, Registration, Service};
+use crate::api::history::{Scope, Settings};
 use crate::api::operator::Autopilot;
 use crate::api::session::Session;
 use crate::api::snapshot::{Step, conditional_id};
@@ -22,7 +23,7 @@ use crate::peers::layout::encode_reply;
 use crate::protocol::Protocol;
 use crate::state::store::acl::{Command as AclCommand, Stamp};
 use crate::state::store::image::{Decoder, Encoder};
-use crate::state::store::{Command, Contents, Store, grace_entry, kv, txn};
+use crate::state::store::{Command, Contents, Store, grace_entry, history, kv, txn};
 use crate::time::Duration;
 
 const LOGS: &str = include_str!("../../../../samples/replay-logs.txt");
@@ -118,6 +119,16 @@ fn with_only_the_anonymous_token(version: u16) -> Log {
     Log::at(version).restore(ID, &Log::at(7).set_token(ANONYMOUS))
 }
 
+/// Returns the log of a cluster whose key history holds one change, and has no space for two.
+fn with_small_history(version: u16) -> Log {
+    let settings = Settings { max_bytes: 1024, ..Settings::default() };
+    Log::at(version)
+        .put("a/1", kv::Mode::Set)
+        .put("a/2", kv::Mode::Set)
+        .then(history::Command::Enable { prefix: "".into(), settings })
+        .put("b", kv::Mode::Set)
+}
+
 fn policy(id: Uuid, rules: &str) -> Change {
     let rules = RuleSet::new(rules.to_owned(), Vec::new());
     Change::SetPolicy(Policy { id, name: "policy".into(), rules, ..Policy::default() })
@@ -133,6 +144,9 @@ const CASES: &[Case] = &[
     }),
     ("change-tags-in-txn", &[8, 9], |version| {
         with_checked_service(version).transact(CatalogVerb::Set, Record::Service(Arc::new(tagged_service("new"))))
+    }),
+    ("move-check", &[14, 15], |version| {
+        with_checked_service(version).register("n", None, vec![Check { id: "up".into(), ..Check::default() }])
     }),
     ("delete-node-by-id", &[9, 10], |version| {
         let node = Node { id: ID.to_string(), ..Node::default() };
@@ -178,6 +192,14 @@ const CASES: &[Case] = &[
     ("restore-snapshot-of-11", &[12, 13], |version| Log::at(version).restore(ID, &with_key(11))),
     ("restore-snapshot-of-12", &[12, 13], |version| Log::at(version).restore(ID, &with_key(12))),
     ("restore-snapshot-of-13", &[13], |version| Log::at(version).restore(ID, &with_key(13))),
+    ("rewrite-key", &[14, 15], |version| with_key(version).put("key", kv::Mode::Set)),
+    ("delete-beyond-history", &[14, 15], |version| {
+        with_small_history(version).then(kv::Command::DeleteTree { prefix: "a/".into() })
+    }),
+    ("purge-beyond-history", &[14, 15], |version| {
+        let scope = Scope::Prefix("a/".into());
+        with_small_history(version).then(history::Command::Purge { scope, delete: true, cas: None })
+    }),
 ];
 
 /// Returns the stores that choose their own protocol version, because they do not result from a log.
@@ -202,7 +224,7 @@ fn replay(entries: &[Bytes]) -> (Vec<Bytes>, Store) {
 
     let mut replies = Vec::new();
     for entry in entries {
-        let command = Command::decode(entry, Protocol::V14).unwrap();
+        let command = Command::decode(entry, Protocol::NEWEST).unwrap();
         store.apply_marks(entry);
         replies.push(encode_reply(&store.apply(store.index().next(), command).response));
     }
