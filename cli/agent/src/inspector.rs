@@ -19,7 +19,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const REMINDER: Duration = Duration::from_hours(24);
 
 /// The conditions that this module logs. The others are logged where they occur, with their causes.
-const LOGGED: [Kind; 10] = [
+const LOGGED: [Kind; 9] = [
     Kind::CertificateExpiry,
     Kind::HttpsExpiry,
     Kind::CaExpiry,
@@ -29,7 +29,6 @@ const LOGGED: [Kind; 10] = [
     Kind::GossipPort,
     Kind::ServerPort,
     Kind::HiddenServices,
-    Kind::RestoredSessions,
 ];
 
 /// An inspection, and the agent's conditions after it.

@@ -297,6 +297,7 @@ fn renewed(id: SessionId) -> Session {
         ttl: Ttl::default(),
         create_index: Index(0),
         check_lists: None,
+        agent: None,
     }
 }
 

@@ -35,6 +35,7 @@ fn store() -> Store {
         ttl: Ttl::default(),
         create_index: Index(0),
         check_lists: None,
+        agent: None,
     };
     apply(&mut store, Command::CreateSession(Box::new(session)));
     for n in 0..KEYS {

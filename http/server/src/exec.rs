@@ -184,6 +184,7 @@ mod tests {
             ttl: Ttl::default(),
             create_index: Index(0),
             check_lists: None,
+            agent: None,
         }
     }
 

@@ -56,6 +56,7 @@ fn create_session(behavior: Behavior) -> Command {
         ttl: Ttl::default(),
         create_index: Index(0),
         check_lists: None,
+        agent: None,
     }))
 }
 

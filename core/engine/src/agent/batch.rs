@@ -216,8 +216,8 @@ impl Agent {
             self.logins.keys.handle_shared(&self.cx, keys, stamp.time, is_own);
         }
 
-        self.leadership.note_command(&self.cx, &self.membership.gossip, &command);
-        self.restored.note_command(&command, &self.store);
+        self.leadership.note_command(&self.cx, &self.membership.gossip, &self.store, &command);
+        self.shared_result.note_command(&command);
         if let Some(changes) = &mut self.change_journal {
             changes.note_command(&command);
         }
@@ -226,7 +226,7 @@ impl Agent {
         let holders = ActivityLog::holders(&self.store, &command);
         let checks = ActivityLog::checks(&self.store, &command);
         let may_replace_store =
-            matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
+            matches!(&command, Command::Restore { step, .. } if !matches!(step, snapshot::Step::Piece { .. }));
         if may_replace_store {
             self.storage.snapshots.retire(self.store.clone());
         }

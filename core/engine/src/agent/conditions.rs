@@ -9,9 +9,6 @@ use crate::peers::rpc::Body;
 use crate::protocol::Protocol;
 use crate::status::{Condition, Inspection, Kind, Level, advertises};
 
-/// The maximum number of nodes that the leader names because of their restored sessions. The names travel in its tags.
-const NAMED_NODES: usize = 3;
-
 impl Agent {
     /// Returns this agent's problems as of the last [`Input::Inspection`](crate::io::Input::Inspection).
     #[must_use]
@@ -55,7 +52,6 @@ impl Agent {
                 });
             }
             conditions.extend(self.gossip_port_condition());
-            conditions.extend(self.session_conditions());
         } else {
             conditions.extend(self.catalog_condition());
         }
@@ -92,18 +88,6 @@ impl Agent {
             return None;
         };
         Some(Condition { level, kind: Kind::GossipPort, detail: self.cx.config.gossip.address.to_string() })
-    }
-
-    /// Returns the leader's warnings about restored sessions that may belong to replaced machines.
-    fn session_conditions(&mut self) -> Vec<Condition> {
-        let mut nodes = self.restored.with_doubtful_sessions(&self.membership.gossip, &self.store);
-        if !self.raft.is_leader() {
-            return Vec::new();
-        }
-        let mut details: Vec<String> = nodes.by_ref().take(NAMED_NODES).cloned().collect();
-        details.extend(nodes.next().map(|_| String::new()));
-        let warning = |detail| Condition { level: Level::Warning, kind: Kind::RestoredSessions, detail };
-        details.into_iter().map(warning).collect()
     }
 
     /// Runs a round of queries to the server ports, if one is due.

@@ -6,6 +6,7 @@
 //! - It is not renewed within twice its TTL.
 //! - One of its checks becomes critical or is deregistered.
 //! - Its node is deregistered.
+//! - Another machine replaces its [agent](Session::agent).
 //!
 //! When the session ends, each key that it holds is released or deleted. Those keys cannot be locked again until
 //! [`Session::lock_delay`] has passed.
@@ -15,7 +16,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::ReadOptions;
-use crate::id::{Index, SessionId};
+use super::health::SERF_CHECK_ID;
+use crate::id::{Index, PeerId, SessionId};
 use crate::time::Duration;
 
 /// The maximum lock delay. Longer delays are capped at this value.
@@ -43,15 +45,23 @@ pub struct Session {
     /// The session's TTL. The session ends if it is not renewed within twice this time. A session without a TTL needs
     /// no renewal.
     pub ttl: Ttl,
-    /// The index at which the session was created. A session never changes afterwards.
+    /// The index at which the session was created. Clients see no change to the session afterwards.
     pub create_index: Index,
     /// The checks, split into the lists that current Consul clients use. `None` if all checks are node checks.
     pub check_lists: Option<CheckLists>,
+    /// The gossip ID of the agent whose `serfHealth` check the session depends on. `None` if the session lacks that check,
+    /// or no leader has identified the agent yet. Only servers use this field, and a forwarded reply may omit it.
+    pub agent: Option<PeerId>,
 }
 
-#[cfg(test)]
 impl Session {
+    /// Returns whether the session depends on the health of its node's agent.
+    pub(crate) fn depends_on_agent(&self) -> bool {
+        self.checks.iter().any(|check| check.eq_ignore_ascii_case(SERF_CHECK_ID))
+    }
+
     /// Returns a minimal session for tests.
+    #[cfg(test)]
     pub(crate) fn plain() -> Self {
         Self {
             id: SessionId(uuid::Uuid::nil()),
@@ -63,6 +73,7 @@ impl Session {
             ttl: Ttl::default(),
             check_lists: None,
             create_index: Index(1),
+            agent: None,
         }
     }
 }
@@ -123,7 +134,7 @@ pub struct NewSession {
     /// The node that the session belongs to. `None` selects the receiving agent's node.
     pub node: Option<String>,
     /// The IDs of the checks that the session depends on (see [`Session::checks`]). With `None`, the session depends
-    /// only on [`SERF_CHECK_ID`](super::health::SERF_CHECK_ID).
+    /// only on [`SERF_CHECK_ID`].
     pub checks: Option<Vec<String>>,
     /// See [`Session::lock_delay`].
     pub lock_delay: Duration,

@@ -110,8 +110,6 @@ kinds! {
     ServerPort = 'n', "server-port", "Server port";
     /// The agent's node has services that the agent does not have, and that its token cannot read.
     HiddenServices = 'j', "hidden-services", "Leftover services";
-    /// A restored snapshot has sessions of a node whose agent now has another ID.
-    RestoredSessions = 'k', "restored-sessions", "Restored sessions";
     /// The agent's newest protocol is below the floor. Such an agent cannot know that, so its version tag implies this kind.
     OldAgent = 'v', "old-agent", "Old agent";
     /// A remote datacenter has a live server whose newest protocol is below the floor.

@@ -47,7 +47,6 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::Datacenter => "A datacenter is unreachable.",
         Kind::CatalogSync => "Registrations are rejected.",
         Kind::HiddenServices => "Unchecked services remain in the catalog.",
-        Kind::RestoredSessions => "A restored session may belong to a replaced machine.",
         Kind::Quota | Kind::QuotaSuspended => "The stored data has reached its quota.",
         Kind::GossipPort => "Gossip between the servers is blocked.",
         Kind::ServerPort => "A server port is blocked.",
@@ -294,17 +293,6 @@ impl Condition {
                 "The catalog lists services on {who} that the agent neither has nor can read, so they may be dead. \
                  Deregister them from the catalog, or give the agent's token service:read for all services."
             ),
-            Kind::RestoredSessions => {
-                let (node, path) = match self.detail.as_str() {
-                    "" => ("Another node".to_owned(), "list".to_owned()),
-                    name => (format!("Node {name}"), format!("node/{name}")),
-                };
-                format!(
-                    "{node} has sessions from a restored snapshot, in which the node had another ID. If the machine \
-                     was replaced, they keep their locks. List them with GET /v1/session/{path}, and end those of the \
-                     old machine with PUT /v1/session/destroy/ID."
-                )
-            }
             Kind::Quota | Kind::QuotaSuspended => self.describe_quota(),
             Kind::SmallServer => {
                 let server =

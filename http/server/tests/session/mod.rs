@@ -24,6 +24,7 @@ fn session() -> Session {
         ttl: Ttl { text: "1m30s".into(), nanos: 90_000_000_000 },
         create_index: Index(8),
         check_lists: None,
+        agent: None,
     }
 }
 

@@ -82,6 +82,7 @@ fn contents() -> Contents {
         ttl: Ttl { text: "10s".into(), nanos: 10_000_000_000 },
         create_index: at,
         check_lists: None,
+        agent: None,
     };
     let token = Token {
         id: "secret".into(),

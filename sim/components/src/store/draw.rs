@@ -15,7 +15,7 @@ use lictor_core::api::session::{self, Behavior, Session, Ttl};
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
 use lictor_core::api::{self, ReadOptions, Request, health};
 use lictor_core::coordinate::Coordinate;
-use lictor_core::id::{Index, SessionId};
+use lictor_core::id::{Index, PeerId, SessionId};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::store::kv::{self, Mode};
@@ -61,6 +61,7 @@ pub(super) fn plain_session(rng: &mut Rng, id: SessionId) -> Session {
         ttl: Ttl::default(),
         create_index: Index(0),
         check_lists: None,
+        agent: None,
     }
 }
 
@@ -281,6 +282,7 @@ impl Draw<'_> {
             ttl: Ttl::default(),
             create_index: Index(0),
             check_lists: None,
+            agent: None,
         }
     }
 
@@ -332,6 +334,10 @@ impl Draw<'_> {
             17..20 => Command::UpdateCoordinates(vec![self.coordinate(), self.coordinate()]),
             20..25 if self.model.sessions.len() < 3 => Command::CreateSession(Box::new(self.session())),
             20..23 => Command::DestroySession { id: self.session_id(), expired: self.rng.one_in(2) },
+            25 if self.model.protocol >= Protocol::V15 && self.model.delays.is_empty() => Command::BindSessions {
+                agent: PeerId::numbered(self.model.applied.0),
+                sessions: self.model.sessions.keys().copied().chain([SessionId(Uuid::nil())]).collect(),
+            },
             25 => {
                 let all = self.model.delays.iter();
                 Command::EndLockDelays(all.map(|(key, it)| (key.clone(), self.index_near(it.since))).collect())

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use lictor_core::api::history::Problem;
 use lictor_core::api::kv::{Entry, Key, Lifetime};
 use lictor_core::api::operator::Autopilot;
 use lictor_core::api::prepared::Query;
@@ -24,7 +25,7 @@ use uuid::Uuid;
 
 use crate::acl;
 use crate::catalog::{Catalog, Writer};
-use crate::history::History;
+use crate::history::{History, Write};
 
 /// The expected contents of a store. Cloning is O(1). All indexes except `applied` are the ones that clients see.
 #[derive(Clone, Debug, Default)]
@@ -75,6 +76,8 @@ pub struct State {
     pub autopilot: Arc<Autopilot>,
     /// The keys that the running command has changed. Empty between commands.
     touched_keys: BTreeSet<Key>,
+    /// The keys that the running command has written without changing them. Empty between commands.
+    rewritten_keys: BTreeSet<Key>,
     /// The topics that the running command has changed. Empty between commands.
     touched_topics: BTreeSet<Topic>,
 }
@@ -87,6 +90,8 @@ pub struct Effect {
     pub reply: Option<Reply>,
     /// The changed keys. A restore changes every key that exists before or after it.
     pub keys: BTreeSet<Key>,
+    /// The keys to which a put has written their current entry. Such a put replaces only the TTL.
+    pub rewritten: BTreeSet<Key>,
     /// The changed topics. A restore changes all topics, and lists none.
     pub topics: BTreeSet<Topic>,
     /// Whether the entry completed a restore.
@@ -113,22 +118,38 @@ impl State {
         };
         self.applied = self.applied.next();
         let before = self.keys.clone();
+        let protects_history = self.protocol >= Protocol::V15;
+        let unchanged = (protects_history && keys::is_deletion(command)).then(|| self.clone());
         let reply = self.execute(command, load);
         let index = self.index();
         let is_restore = self.restored_at == index;
         let mut keys = std::mem::take(&mut self.touched_keys);
+        let purged = match (command, &reply) {
+            (Command::History(command), Ok(Response::Done(true)))
+                if let history::Command::Purge { scope, .. } = &**command =>
+            {
+                Some(scope)
+            }
+            _ => None,
+        };
+        let write = Write { index, stamp, touched: &keys, before: &before, after: &self.keys };
+        if let Some(unchanged) = unchanged.filter(|_| self.history.refuses_deletion(write)) {
+            *self = unchanged;
+            return Effect { reply: Some(Err(Problem::TooLarge.error(""))), ..Effect::default() };
+        }
         if is_restore {
             keys.extend(before.keys().chain(self.keys.keys()).cloned());
+        } else if protects_history {
+            self.history.record_or_forget(write, purged.is_some());
         } else {
             keys.iter().for_each(|key| self.history.record(index, stamp, key, before.get(key), &self.keys));
         }
         // A purge also discards the versions that its own deletions have just created.
-        if let (Command::History(command), Ok(Response::Done(true))) = (command, &reply)
-            && let history::Command::Purge { scope, .. } = &**command
-        {
+        if let Some(scope) = purged {
             self.history.purge(index, stamp, scope, &self.keys);
         }
-        Effect { reply: Some(reply), keys, topics: std::mem::take(&mut self.touched_topics), is_restore }
+        let rewritten = std::mem::take(&mut self.rewritten_keys);
+        Effect { reply: Some(reply), keys, rewritten, topics: std::mem::take(&mut self.touched_topics), is_restore }
     }
 
     fn execute(&mut self, command: &Command, load: &dyn Fn(&Store) -> Self) -> Reply {
@@ -143,6 +164,7 @@ impl State {
             Command::Prepared(command) => return self.prepare(command),
             Command::CreateSession(session) => return self.create_session(session),
             Command::DestroySession { id, .. } => self.end_session(*id),
+            Command::BindSessions { agent, sessions } => self.bind_sessions(*agent, sessions),
             Command::Register(registration) => self.register(registration, false)?,
             Command::RegisterKeepingNode(registration) => self.register(registration, true)?,
             Command::Deregister(what) => self.deregister(what),
@@ -190,7 +212,8 @@ impl State {
     }
 }
 
-/// Returns whether an actual reply matches the model's reply. Ignores read metadata and Lictor's own error texts.
+/// Returns whether an actual reply matches the model's reply. Ignores read metadata, the agents of sessions, and
+/// Lictor's own error texts.
 pub fn agrees(actual: &Reply, expected: &Reply) -> bool {
     match (actual, expected) {
         (Ok(Response::Txn(actual)), Ok(Response::Txn(expected))) => {
@@ -205,7 +228,7 @@ pub fn agrees(actual: &Reply, expected: &Reply) -> bool {
         (Ok(actual), Ok(expected)) => {
             let mut actual = actual.clone();
             actual.meta_mut().into_iter().for_each(|meta| *meta = ReadMeta::default());
-            actual == *expected
+            sessions::without_agents(actual) == sessions::without_agents(expected.clone())
         }
         (Err(Error::History { problem, .. }), Err(Error::History { problem: expected, .. })) => problem == expected,
         (Err(Error::MalformedImage(_)), Err(Error::MalformedImage(_))) => true,

@@ -7,7 +7,7 @@ use lictor_core::api::kv::Entry;
 use lictor_core::api::prepared::Query;
 use lictor_core::api::session::{Behavior, Session};
 use lictor_core::api::{Error, Reply, Response};
-use lictor_core::id::{SessionId, parse_uuid};
+use lictor_core::id::{PeerId, SessionId, parse_uuid};
 use lictor_core::store::catalog::Name;
 use lictor_core::store::prepared::{Command, QueryTopic};
 use lictor_core::store::{Delay, SessionTopic, Topic};
@@ -15,6 +15,19 @@ use uuid::Uuid;
 
 use super::State;
 use crate::catalog::same_name;
+
+/// Removes the agents from the sessions of a response. Clients never see them, and a forwarded reply may omit them.
+pub(super) fn without_agents(mut response: Response) -> Response {
+    let sessions = match &mut response {
+        Response::Sessions(read) => &mut read.value[..],
+        Response::Renewed(session) => std::slice::from_mut(session),
+        _ => &mut [],
+    };
+    for session in sessions.iter_mut().filter(|session| session.agent.is_some()) {
+        Arc::make_mut(session).agent = None;
+    }
+    response
+}
 
 impl State {
     pub(super) fn register(&mut self, registration: &Registration, keeps_node: bool) -> Result<(), Error> {
@@ -59,6 +72,15 @@ impl State {
         self.touch_session(session);
         self.sessions.insert(session.id, Arc::new(Session { create_index: self.index(), ..session.clone() }));
         Ok(Response::SessionCreated(session.id))
+    }
+
+    /// Gives an agent to the sessions that have none. A session never moves to another agent, and no query wakes.
+    pub(super) fn bind_sessions(&mut self, agent: PeerId, ids: &[SessionId]) {
+        for id in ids {
+            if let Some(session) = self.sessions.get_mut(id) {
+                Arc::make_mut(session).agent.get_or_insert(agent);
+            }
+        }
     }
 
     fn touch_session(&mut self, session: &Session) {

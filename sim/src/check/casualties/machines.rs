@@ -25,6 +25,9 @@ const BEYOND_SUSPICION: Duration = Duration::from_secs(21);
 /// The interval at which the leader undoes the writes of clients to a failed node.
 const FULL_PASS: Duration = Duration::from_secs(60);
 
+/// The extra time of a new leader, which trusts a node's ID in the catalog over gossip until its second full pass.
+const INHERITED_TRUST: Duration = Duration::from_secs(20);
+
 /// The time in which an agent with a healthy disk saves a new member, including one retry.
 const SAVES_WITHIN: Duration = Duration::from_secs(6);
 
@@ -64,6 +67,8 @@ struct Acquaintance {
 pub(super) struct Machines {
     by_name: BTreeMap<String, Machine>,
     orphans: BTreeMap<SessionId, Orphan>,
+    /// The sessions that record an agent whose name the leader lists for another machine, each with the start of that state.
+    displaced: BTreeMap<SessionId, Instant>,
     /// The members that each server's host must know, by name.
     known: BTreeMap<usize, BTreeMap<String, Acquaintance>>,
     /// The last time at which the leader's gossip with a running agent was disturbed, apart from blocked ports.
@@ -153,7 +158,38 @@ impl Machines {
 
         let (_, suspicion) = world.hosts[quorum.leader].config.gossip.options.suspicion_bounds(world.hosts.len());
         self.check_nodes(sample, suspicion + BEYOND_SUSPICION)?;
-        self.check_sessions(sample, suspicion + BEYOND_SUSPICION)
+        self.check_sessions(sample, suspicion + BEYOND_SUSPICION)?;
+        self.check_recorded_agents(sample, suspicion + BEYOND_SUSPICION)
+    }
+
+    /// Checks that no session outlives the machine that it records, whichever leader or snapshot it comes from.
+    fn check_recorded_agents(&mut self, sample: &Sample<'_>, limit: Duration) -> CheckOutcome {
+        let world = sample.world;
+        let now = world.now();
+        let runs = |id: PeerId| world.agents().any(|(host, _)| world.hosts[host].config.id == id);
+        let before = std::mem::take(&mut self.displaced);
+        for session in world.record.model.latest().sessions() {
+            let Some(agent) = session.agent else { continue };
+            let member = sample.leader.gossip().member(&session.node).filter(|member| member.status().is_live());
+            let successor = member.and_then(|member| member.id()?.parse().ok()).map(PeerId);
+            if runs(agent) || !successor.is_some_and(runs) {
+                continue;
+            }
+
+            let displaced = before.get(&session.id).copied().unwrap_or(now);
+            self.displaced.insert(session.id, displaced);
+            let able = self.gossip_disturbed.max(self.unable).max(sample.quorum.since + INHERITED_TRUST);
+            require!(
+                !sample.is_overdue(displaced.max(able), limit),
+                "casualty/session-follows-machine",
+                [Host(sample.quorum.leader), Subject::session(session.id)],
+                "session {} belongs to a dead machine, although the leader has listed another one as {} for {}",
+                session.id,
+                session.node,
+                span(now.since(displaced))
+            );
+        }
+        Ok(())
     }
 
     fn check_nodes(&self, sample: &Sample<'_>, limit: Duration) -> CheckOutcome {

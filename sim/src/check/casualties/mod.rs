@@ -6,6 +6,7 @@
 //! | `casualty/node-fails` | The node of a dead agent fails within 45 s. By the model, that ends its `serfHealth` sessions. |
 //! | `casualty/node-removed` | A dead agent with `advertise_reconnect_timeout` is removed within 25 s of that timeout. |
 //! | `casualty/session-ends` | The `serfHealth` sessions of a replaced machine end within 45 s, and within 3 s of the change of its node's ID. |
+//! | `casualty/session-follows-machine` | A session that records its agent ends within 45 s once the leader lists another running machine under its node's name, even after a restore. |
 //! | `casualty/service-leaves` | An instance leaves discovery within 3 s of a failed check, or within 45 s of a fault between its agent and the servers. |
 //! | `casualty/service-returns` | A check that passes again reaches the catalog in the same time. |
 //! | `casualty/agent-named` | If a port or a token prevents all that, the leader's status names the agent within 60 s. |

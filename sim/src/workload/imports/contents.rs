@@ -300,6 +300,7 @@ impl Generator<'_> {
             name: self.text(),
             node: node.to_owned(),
             check_lists: self.is_new().then(|| CheckLists { node: checks.clone(), service: Vec::new() }),
+            agent: None,
             checks,
             lock_delay: Duration::from_millis(*self.rng.pick(&[0, 500, 3_000])),
             behavior: *self.rng.pick(&[Behavior::Release, Behavior::Delete]),

@@ -5,6 +5,7 @@ use lictor_core::api::catalog::{self, Node, Registration};
 use lictor_core::api::{Response, operator, session};
 use lictor_core::config::Config;
 use lictor_core::id::SessionId;
+use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::peer_id;
 use lictor_tests::sweep;
@@ -108,6 +109,36 @@ fn replaced_server_loses_its_sessions_soon_after_gossip_admits_the_newcomer() {
         }
         cluster.run(SECOND * 3);
         assert!(is_admitted(&cluster) && cluster.session_is_gone(old), "seed {seed}");
+    }
+}
+
+#[test]
+fn successor_that_leads_at_once_ends_the_old_sessions() {
+    for seed in 0..sweep(2, 12) {
+        let mut cluster = three_servers(seed);
+        let leader = cluster.leader().unwrap();
+        let settings = operator::Autopilot { server_stabilization_time: Duration::ZERO, ..Default::default() };
+        assert_eq!(cluster.ask(leader, operator::Request::SetAutopilotConfiguration { settings, cas: None }), DONE);
+        let host = leader % 3 + 1;
+        let old = create_session(&mut cluster, host);
+        let healthy = create_session(&mut cluster, leader);
+
+        cluster.wipe(host);
+        cluster.start(Config { name: format!("n{host}"), server: true, ..client(8) });
+        cluster.join(8, leader);
+        for _ in 0..3000 {
+            if cluster.leader() == Some(8) {
+                break;
+            }
+            let _ = cluster.ask(leader, operator::Request::TransferLeader { to: Some(peer_id(8)) });
+            cluster.run(SECOND / 50);
+        }
+        assert_eq!(cluster.leader(), Some(8), "seed {seed}");
+
+        let new = create_session(&mut cluster, 8);
+        cluster.wait_for("the old session ends", SECOND * 5, |cluster| cluster.session_is_gone(old));
+        cluster.run(SECOND * 5);
+        assert!(!cluster.session_is_gone(new) && !cluster.session_is_gone(healthy), "seed {seed}");
     }
 }
 

@@ -18,6 +18,7 @@ mod reap;
 mod reconcile;
 mod restoration;
 mod result_expiry;
+mod session_agents;
 mod session_timers;
 pub(super) mod takeovers;
 mod token_copies;
@@ -359,6 +360,17 @@ impl Leadership {
         self.tasks.as_mut().map_or(Decision::Wait, |tasks| tasks.reconcile.decide_takeover(command, author, cx))
     }
 
+    /// Records the agent in a new session that depends on `serfHealth`.
+    pub(super) fn bind_session(&self, command: &mut Command, author: Option<Author>, cx: TakeoverContext<'_>) {
+        if let Command::CreateSession(session) = command
+            && let Some(tasks) = &self.tasks
+            && session.depends_on_agent()
+            && session_agents::are_recorded(cx.store)
+        {
+            session.agent = tasks.reconcile.agent_of(&session.node, author.map(Author::sender), cx);
+        }
+    }
+
     /// Sets the start of the TTL if `command` writes an expiring key.
     pub(super) fn stamp_ttl(&mut self, now: Instant, command: &mut Command) {
         if let Command::Expiry(command) = command
@@ -368,11 +380,16 @@ impl Leadership {
         }
     }
 
-    /// Detects a `command` that registers a node whose agent has already left the gossip pool. In that case, schedules
-    /// an early reconciliation of the catalog. Call this before the command is applied.
-    pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
+    /// Schedules an early reconciliation if `command` gives a node the ID of its member, or registers a node whose agent
+    /// has left the gossip pool. Call this before the command is applied.
+    pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, store: &Store, command: &Command) {
         let (Command::Register(registration), Some(tasks)) = (command.as_unstamped(), &mut self.tasks) else { return };
-        if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {
+        let node = &registration.node;
+        let Some(member) = gossip.member(&node.name) else { return };
+        if member.id() == Some(&node.id) && store.node(&node.name).is_some_and(|stored| stored.id != node.id) {
+            tasks.reconcile.note_node_id(&node.name);
+        }
+        if member.status() == Status::Left {
             // The pass removes the node of a delayed registration. If the agent has rejoined, gossip reports that first.
             tasks.reconcile.recheck_soon(cx.now);
         }

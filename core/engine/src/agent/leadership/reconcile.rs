@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use super::ephemeral_nodes::EphemeralNodes;
 use super::node_ids::has_id_of_other_member;
+use super::session_agents;
 use super::takeovers::{Decision, TakeoverContext, Takeovers, awaits_rival};
 use super::verdicts::{PingContext, Verdicts};
 use crate::agent::name_holders::NameHolders;
@@ -30,7 +31,7 @@ use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
 use crate::identity::{LOG_ID_TAG, has_other_log};
 use crate::peers::floor::is_too_old;
-use crate::peers::link::Author;
+use crate::peers::link::{Author, Sender};
 use crate::peers::pool_view::UNSEEN_GRACE;
 use crate::peers::server_info::{CLOSED_TAG, NameReport, ROLE, ServerInfo, protocol_of};
 use crate::protocol::{Protocol, REMEDY};
@@ -130,6 +131,8 @@ pub(super) struct Reconcile {
     /// The index of the last snapshot restore that this task has seen. A restore replaces the catalog, so all members
     /// must then be reconciled again.
     restored_at: Option<Index>,
+    /// The active protocol version at the last pass.
+    protocol: Protocol,
     pub(super) ephemeral: EphemeralNodes,
     pub(super) verdicts: Verdicts,
     takeovers: Takeovers,
@@ -172,6 +175,7 @@ impl Reconcile {
             reaped: BTreeMap::new(),
             reported: BTreeSet::new(),
             restored_at: None,
+            protocol: Protocol::default(),
             ephemeral: EphemeralNodes::default(),
             verdicts: Verdicts::default(),
             takeovers: Takeovers::default(),
@@ -185,6 +189,11 @@ impl Reconcile {
         self.verdicts.forget(name);
         // This member may have been blocking a change for another member, for example by holding its address.
         self.due.append(&mut self.refused);
+    }
+
+    /// Schedules a member for reconciliation, because its node gets another ID.
+    pub(super) fn note_node_id(&mut self, name: &str) {
+        self.due.insert(name.to_owned());
     }
 
     /// Records that gossip has reaped a member. `server` is the member's ID if it was a server.
@@ -235,6 +244,11 @@ impl Reconcile {
         self.takeovers.decide(command, author, &mut self.verdicts, cx)
     }
 
+    /// Returns the agent that a new session of `node` belongs to, or `None` if the node's owner is in doubt.
+    pub(super) fn agent_of(&self, node: &str, sender: Option<Sender>, cx: TakeoverContext<'_>) -> Option<PeerId> {
+        self.takeovers.agent_of(node, sender, cx)
+    }
+
     /// Returns the corrections that are due.
     pub(super) fn poll(&mut self, now: Instant, cx: ReconcileContext<'_>) -> Vec<Correction> {
         let ReconcileContext { raft, store, .. } = cx;
@@ -260,6 +274,11 @@ impl Reconcile {
             let recent = cx.restored.into_running_pool.filter(|at| now.since(*at) < MISSING_FOR);
             self.restored_fail_at = recent.map(|at| (at + UNSEEN_GRACE).max(self.elected + MIN_UNSEEN_GRACE));
             self.restored_timer = self.restored_fail_at;
+        }
+        if std::mem::replace(&mut self.protocol, store.protocol()) != store.protocol() {
+            // The new version may record the agents of the existing sessions.
+            let has_session = |name: &String| store.sessions_of_check(name, SERF_CHECK_ID).next().is_some();
+            self.due.extend(cx.gossip.members().map(|member| member.name.to_string()).filter(has_session));
         }
         let mut corrections = Vec::new();
         if self.next_full <= now || restored {
@@ -372,10 +391,7 @@ impl Reconcile {
                 self.due.insert(name.to_owned());
                 return None;
             }
-            Status::Alive | Status::Leaving => {
-                let orphan = self.takeovers.end_orphan(member, store);
-                return orphan.or_else(|| former_server(member, cx)).or_else(|| live(member, config, store));
-            }
+            Status::Alive | Status::Leaving => return self.command_for_live(now, member, cx),
             // The agent was renamed.
             Status::Failed if id.is_some_and(|id| gossip.member_with_id(id).is_some()) => {
                 (deregister(store, name, id), false)
@@ -396,6 +412,24 @@ impl Reconcile {
         }
         let grace = if is_outdated { NEWCOMER_GRACE } else { Duration::ZERO };
         command.filter(|_| self.verdicts.confirm(now, &member.name, grace))
+    }
+
+    /// Returns the command that corrects the node or the sessions of a live member that owns its name.
+    fn command_for_live(&mut self, now: Instant, member: &Member, cx: ReconcileContext<'_>) -> Option<Command> {
+        let ReconcileContext { config, gossip, store, .. } = cx;
+        if let Some(id) = session_agents::find_orphan(member, gossip, store) {
+            if session_agents::is_running(now, member, gossip, &mut self.verdicts) {
+                return Some(Command::DestroySession { id, expired: false });
+            }
+            self.due.insert(member.name.to_string());
+        }
+
+        // The sessions are bound last, because the node's registration ends those of a predecessor.
+        self.takeovers
+            .end_orphan(member, store)
+            .or_else(|| former_server(member, cx))
+            .or_else(|| live(member, config, store))
+            .or_else(|| session_agents::bind_remaining(member, store))
     }
 
     /// Returns the command that corrects the node of an agent that is unseen, reaped or unknown.

@@ -16,9 +16,12 @@
 //!
 //! If the previous agent returns before gossip has admitted the newcomer, it keeps its name, and the newcomer exits. The
 //! newcomer's sessions then end before the node gets its previous ID back.
+//!
+//! These rules rely on what one leader has seen. From protocol 15, [`session_agents`] ends the sessions that they miss.
 
 use std::collections::BTreeMap;
 
+use super::session_agents;
 use super::verdicts::{Presence, Verdicts};
 use crate::agent::name_holders::NameHolders;
 use crate::api::catalog::Node;
@@ -132,6 +135,17 @@ impl Takeovers {
         self.recent.get(&name).is_some_and(|takeover| holders.current(&name) == Some(&takeover.from))
     }
 
+    /// Returns the agent that a new session of `node` belongs to, or `None` if the node's owner is in doubt.
+    pub(super) fn agent_of(&self, node: &str, sender: Option<Sender>, cx: TakeoverContext<'_>) -> Option<PeerId> {
+        let stored = cx.store.node(node)?;
+        // A newcomer registers its node before gossip admits it.
+        if let Some(sender) = sender.filter(|sender| stored.id.parse() == Ok(sender.id.0)) {
+            return Some(sender.id);
+        }
+        let member = cx.gossip.member(&stored.name).filter(|it| it.status().is_live() && !self.is_outdated(it, cx))?;
+        session_agents::id_of(member)
+    }
+
     /// Decides whether a command may be proposed. For a write to the catalog, the store must include all entries of the log.
     pub(super) fn decide(
         &mut self,
@@ -150,9 +164,7 @@ impl Takeovers {
         let sender = author.map(Author::sender);
         let decision = match command {
             Command::Register(registration) => self.decide_registration(&registration.node, sender, verdicts, cx),
-            Command::CreateSession(session)
-                if session.checks.iter().any(|check| check.eq_ignore_ascii_case(SERF_CHECK_ID)) =>
-            {
+            Command::CreateSession(session) if session.depends_on_agent() => {
                 self.decide_session(&session.node, sender, verdicts, cx)
             }
             _ => None,

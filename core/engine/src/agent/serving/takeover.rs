@@ -22,15 +22,22 @@ pub(in crate::agent) enum Readiness {
 }
 
 impl Agent {
-    /// Returns whether a call's command may be proposed now. Otherwise, holds or fails the call.
-    pub(super) fn admit_to_node(&mut self, ticket: Ticket, command: &Command) -> bool {
+    /// Returns whether a call's command may be proposed now. Otherwise, holds or fails the call. A new session gets the
+    /// ID of its agent.
+    pub(super) fn admit_to_node(&mut self, ticket: Ticket, command: &mut Command) -> bool {
         let Some(node) = takeovers::node_of(command) else { return true };
         let Some(open) = self.calls.current(ticket) else { return false };
         // Give up early enough to answer before a forwarding agent times out.
         let deadline = open.leader_deadline.min(open.opened + self.cx.config.limits.forward_wait * 3 / 4);
         let author = open.author.as_deref().copied().or_else(|| local_sender(open.caller).map(Author::Via));
         match self.prepare_takeover(command, author) {
-            Readiness::Ready => true,
+            Readiness::Ready => {
+                let gossip = &self.membership.gossip;
+                let holders = &self.membership.holders;
+                let cx = TakeoverContext { now: self.cx.now, gossip, holders, store: &self.store };
+                self.leadership.bind_session(command, author, cx);
+                true
+            }
             // A proposal can fail briefly, as during a handover. A lasting cause fails the call in both cases.
             Readiness::OwnerInDoubt | Readiness::ProposalFailed => {
                 self.hold_or_fail_takeover(ticket, node, deadline);

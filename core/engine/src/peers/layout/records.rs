@@ -33,7 +33,7 @@ structs! {
     }
     NodeCoordinate { node, coordinate }
     Coordinate { vector, error, adjustment, height }
-    Session { id, name, node, checks, lock_delay, behavior, ttl, create_index; V9: check_lists }
+    Session { id, name, node, checks, lock_delay, behavior, ttl, create_index; V9: check_lists; V15: agent }
     CheckLists { node, service }
     Ttl { text, nanos }
     Query { id, name, session, token, template, service, dns_ttl, create_index, modify_index }

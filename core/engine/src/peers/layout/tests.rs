@@ -17,6 +17,8 @@ const FRAMES_11: &str = include_str!("../../../samples/frames-11.txt");
 const FRAMES_12: &str = include_str!("../../../samples/frames-12.txt");
 const FRAMES_13: &str = include_str!("../../../samples/frames-13.txt");
 const FRAMES_14: &str = include_str!("../../../samples/frames-14.txt");
+const FRAMES_15: &str = include_str!("../../../samples/frames-15.txt");
+const COMMANDS_15: &str = include_str!("../../../samples/commands-15.txt");
 const COMMANDS_14: &str = include_str!("../../../samples/commands-14.txt");
 const COMMANDS_13: &str = include_str!("../../../samples/commands-13.txt");
 const COMMANDS_12: &str = include_str!("../../../samples/commands-12.txt");
@@ -69,6 +71,7 @@ fn frames_match_the_samples_of_each_version() {
         (Protocol::V12, FRAMES_12),
         (Protocol::V13, FRAMES_13),
         (Protocol::V14, FRAMES_14),
+        (Protocol::V15, FRAMES_15),
     ] {
         let frames = known_in::<Envelope>(version).filter_map(|(name, envelope)| {
             let frame = encode_packet(&Envelope { reads: version, ..envelope.clone() }.into());
@@ -182,6 +185,7 @@ fn commands_match_the_samples_of_each_version() {
         (Protocol::V12, COMMANDS_12),
         (Protocol::V13, COMMANDS_13),
         (Protocol::V14, COMMANDS_14),
+        (Protocol::V15, COMMANDS_15),
     ] {
         let commands = known_in::<Command>(version).filter_map(|(name, command)| {
             let (bytes, needed) = command.encode();

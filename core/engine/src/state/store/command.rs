@@ -19,7 +19,7 @@ use crate::api::kv::Key;
 use crate::api::operator::Autopilot;
 use crate::api::session::Session;
 use crate::api::snapshot::Step;
-use crate::id::{Index, SessionId};
+use crate::id::{Index, PeerId, SessionId};
 use crate::protocol::Protocol;
 
 /// A replicated change to the store.
@@ -87,6 +87,13 @@ pub enum Command {
     Stamped(Box<history::Stamped>),
     /// Changes key history, or rolls keys back.
     History(Box<history::Command>),
+    /// Sets the [agent](Session::agent) of each listed session that has none. Clients see no change.
+    BindSessions {
+        /// The gossip ID of the agent.
+        agent: PeerId,
+        /// The IDs of the sessions.
+        sessions: Vec<SessionId>,
+    },
 }
 
 impl Command {
@@ -161,6 +168,9 @@ impl fmt::Display for Command {
             Self::DestroySession { id, expired } => {
                 write!(f, "destroy-session {id}{}", if *expired { " expired" } else { "" })
             }
+            Self::BindSessions { agent, sessions } => {
+                write!(f, "bind-sessions agent={} sessions={}", agent.0, sessions.len())
+            }
             Self::EndLockDelays(keys) => write!(f, "end-lock-delays keys={}", keys.len()),
             Self::Txn(ops) => {
                 f.write_str("txn")?;
@@ -202,6 +212,9 @@ impl fmt::Display for Command {
                 write!(f, "restore {id} piece={number} bytes={}", bytes.len())
             }
             Self::Restore { id, step: Step::Finish { pieces } } => write!(f, "restore {id} finish pieces={pieces}"),
+            Self::Restore { id, step: Step::Rebuild { pieces, min_index } } => {
+                write!(f, "restore {id} finish pieces={pieces} above={min_index}")
+            }
             Self::Restore { id, step: Step::Abort } => write!(f, "restore {id} abort"),
             Self::Stamped(stamped) => write!(f, "{}", stamped.command),
             Self::History(command) => write!(f, "{command}"),

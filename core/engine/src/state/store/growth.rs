@@ -55,6 +55,7 @@ impl Store {
             | Command::Deregister(_)
             | Command::UpdateCoordinates(_)
             | Command::DestroySession { .. }
+            | Command::BindSessions { .. }
             | Command::EndLockDelays(_)
             | Command::Upgrade { .. } => Tier::Exempt,
         }
@@ -135,7 +136,7 @@ impl Command {
             // These commands copy stored data.
             Self::History(_) | Self::Acl(_) => u64::MAX,
             Self::Restore { step: Step::Piece { .. } | Step::Abort, .. } => 0,
-            Self::Restore { step: Step::Finish { .. }, .. } => u64::MAX,
+            Self::Restore { step: Step::Finish { .. } | Step::Rebuild { .. }, .. } => u64::MAX,
             // Each record is far larger than its encoding, and each check copies the name of its service.
             Self::Register(what) | Self::RegisterKeepingNode(what) if what.checks.len() > 16 => u64::MAX,
             _ => 16_384 + 256 * encoded,

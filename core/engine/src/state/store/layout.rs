@@ -203,7 +203,8 @@ enums! {
         13 Register(registration);
         V8: 15 Upgrade { to };
         V9: 16 RegisterKeepingNode(registration);
-        V10: 17 Stamped(stamped), 18 History(command), 22 Expiry(command)
+        V10: 17 Stamped(stamped), 18 History(command), 22 Expiry(command);
+        V15: 24 BindSessions { agent, sessions }
     }
     kv::Command {
         0 Put { key, value, flags, mode },

@@ -1,7 +1,7 @@
 //! The table of sessions. `kv.rs` and `lock.rs` handle the locks that sessions hold.
 //!
-//! Sessions are immutable, so a query's result changes only when a matching session is created or destroyed. As in
-//! Consul, every response carries the table's index: the index of the last change to any session.
+//! Clients never see a session change, so a query's result changes only when a matching session is created or destroyed.
+//! As in Consul, every response carries the table's index: the index of the last change to any session.
 //!
 //! If a blocking query's result is not empty, the query wakes only when a matching session is created or destroyed. If
 //! the result is empty, the query wakes whenever the table's index advances. The table needs no tombstones, because its
@@ -18,7 +18,7 @@ use super::table::after;
 use crate::api::health::CRITICAL;
 use crate::api::session::{Request, Session};
 use crate::api::{Error, Read, Response};
-use crate::id::{Index, SessionId};
+use crate::id::{Index, PeerId, SessionId};
 
 /// The sessions that a query reads.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,6 +150,15 @@ impl Sessions {
         let node = self.by_node.entry(name).or_default();
         node.ids.insert(id);
         node
+    }
+
+    /// Sets the agent of each session in `ids` that exists and has none.
+    pub(super) fn bind(&mut self, ids: &[SessionId], agent: PeerId) {
+        for id in ids {
+            if let Some(session) = self.by_id.get_mut(id).filter(|session| session.agent.is_none()) {
+                Arc::make_mut(session).agent = Some(agent);
+            }
+        }
     }
 
     /// Removes a session at `index`.

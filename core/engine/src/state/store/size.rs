@@ -107,7 +107,8 @@ pub(super) fn of_check(check: &Check) -> u64 {
 }
 
 pub(super) fn of_session(session: &Session) -> u64 {
-    512 + footprint(session) as u64
+    // The constant covers the agent's ID, so that the sizes do not depend on the protocol version.
+    512 + (footprint(session) - footprint(&session.agent)) as u64
 }
 
 pub(super) fn of_query(query: &Query) -> u64 {

@@ -35,6 +35,7 @@ fn each_check_of_a_session_can_end_it() {
             ttl: Ttl::default(),
             create_index: Index(0),
             check_lists: None,
+            agent: None,
         };
         store.apply(store.index().next(), Command::CreateSession(Box::new(session))).response.unwrap();
         assert!(store.session_exists(id));

@@ -56,7 +56,8 @@ impl Image<'_> {
         self.push(3, &[long(keys_changed), long(0)]);
         let created = self.value("a session's create index", 1, self.visible);
         for id in self.ascending("sessions are out of order") {
-            let settings = [duration(15, 0), vec![id % 2], text(b"10s"), long(10_000_000_000), self.added_in(9, 1)];
+            let later = [self.added_in(9, 1), self.added_in(15, 17)].concat();
+            let settings = [duration(15, 0), vec![id % 2], text(b"10s"), long(10_000_000_000), later];
             self.push(5, &[vec![id; 16], long(created), text(b"name"), text(b"b"), empty(1), settings.concat()]);
         }
         self.intact()?;

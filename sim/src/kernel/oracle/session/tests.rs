@@ -24,6 +24,7 @@ fn session(n: u64, checks: &[&str]) -> Session {
         ttl: Ttl { text: "10s".to_owned(), nanos: 10_000_000_000 },
         create_index: Index(0),
         check_lists: None,
+        agent: None,
     }
 }
 

@@ -36,6 +36,7 @@ impl WriteValidator<'_> {
             ttl: ttl.clone(),
             create_index: Index(0),
             check_lists: check_lists.clone(),
+            agent: None,
         })
     }
 }

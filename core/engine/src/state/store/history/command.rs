@@ -9,7 +9,7 @@ use crate::api::history::{Scope, Settings};
 use crate::api::kv::Key;
 use crate::id::Index;
 use crate::peers::layout::{Invalid, Layout, Reader, Writer, enums, structs};
-use crate::state::store;
+use crate::state::store::{self, expiry, kv, txn};
 use crate::time::Duration;
 
 /// The variant tag of [`store::Command::Stamped`] in `store/layout.rs`.
@@ -62,7 +62,7 @@ pub enum Command {
     #[non_exhaustive]
     Age {
         /// The leader's reading of the expiry clock.
-        stamp: store::expiry::Stamp,
+        stamp: expiry::Stamp,
         /// The index, as clients see it, that the leader had applied at the time of the reading.
         applied: Index,
     },
@@ -119,6 +119,19 @@ impl store::Command {
         }
     }
 
+    /// Returns the puts and deletions that the command states, alone or in a transaction.
+    pub(crate) fn key_writes(&self) -> impl Iterator<Item = &kv::Command> {
+        let (single, ops) = match self.as_unstamped() {
+            Self::Kv(write) => (Some(write), &[][..]),
+            Self::Expiry(command) if let expiry::Command::Put { put, .. } = &**command => (Some(put), &[][..]),
+            Self::Txn(ops) => (None, &ops[..]),
+            _ => (None, &[][..]),
+        };
+        let in_transaction =
+            ops.iter().filter_map(|op| if let txn::Op::Write(write) = op { Some(write) } else { None });
+        single.into_iter().chain(in_transaction)
+    }
+
     /// Returns whether the command may change keys, in which case key history must record its effect. Unlisted
     /// commands, including any that are added later, default to `true`.
     pub(super) fn may_change_keys(&self) -> bool {
@@ -130,6 +143,7 @@ impl store::Command {
             | Self::SetAutopilot { .. }
             | Self::UpdateCoordinates(_)
             | Self::CreateSession(_)
+            | Self::BindSessions { .. }
             | Self::EndLockDelays(_)
             | Self::Prepared(_)
             | Self::Acl(_)

@@ -16,7 +16,7 @@ use crate::api::operator::Autopilot;
 use crate::api::prepared::{self, Failover, Query, Template};
 use crate::api::session::{Behavior, CheckLists, Session, Ttl};
 use crate::coordinate::{Coordinate, DIMENSIONS};
-use crate::id::{Index, SessionId};
+use crate::id::{Index, PeerId, SessionId};
 use crate::protocol::Protocol;
 use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
@@ -154,7 +154,7 @@ structs! {
         cleanup_dead_servers, last_contact_threshold, max_trailing_logs, server_stabilization_time, create_index,
         modify_index
     }
-    Session { id, create_index, name, node, checks, lock_delay, behavior, ttl; V9: check_lists }
+    Session { id, create_index, name, node, checks, lock_delay, behavior, ttl; V9: check_lists; V15: agent }
     CheckLists { node, service }
     Ttl { text, nanos }
     Delay { since, length }
@@ -238,6 +238,7 @@ converted! {
         |delete| Some(if delete { Self::Delete } else { Self::Release })
     }
     Option<SessionId> as Option<Uuid> { |session| session.map(|id| id.0), |id| Some(id.map(SessionId)) }
+    Option<PeerId> as Option<Uuid> { |agent| agent.map(|id| id.0), |id| Some(id.map(PeerId)) }
 }
 
 impl<'a> Field<'a> for Duration {

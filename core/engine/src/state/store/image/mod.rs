@@ -37,7 +37,7 @@
 //! | 2 | `Autopilot` | settings, create and modify index |
 //! | 3 | `Kv` | index of the last change to any key, tombstone floor |
 //! | 4 | `Restoring` | ID of the restore in progress, log index of its last step |
-//! | 5 | `Session` | ID, create index, name, node, checks, lock delay, behavior, TTL as text and in nanoseconds (from protocol 9 on: check lists) |
+//! | 5 | `Session` | ID, create index, name, node, checks, lock delay, behavior, TTL as text and in nanoseconds (from protocol 9 on: check lists; from 15 on: the agent's ID) |
 //! | 6 | `Entry` | create, modify and lock index, flags, session, key, value |
 //! | 7 | `Tombstone` | index of the deletion, key |
 //! | 8 | `Staged` | number and bytes of a staged chunk |
@@ -77,6 +77,7 @@
 //! | 43 | `Quota` | from protocol 12 on, while the default quota is suspended after the upgrade: a flag |
 //! | 44 | `KeptQuotaGrace` | from protocol 13 on, instead of `Quota` once that suspension is permanent: a flag |
 //! | 45 | `SoftLimits` | from protocol 13 on, if soft memory limits do not lower the quota: a flag |
+//! | 46 | `Ancestors` | from protocol 15 on, if the cluster was rebuilt: the datacenter IDs of its snapshots |
 //! | 255 | `End` | number of preceding chunks and rows, checksum of those chunks' checksums |
 //!
 //! New kinds get the next free numbers. Each new field or kind belongs to a [protocol](crate::protocol) version, and
@@ -94,11 +95,13 @@ mod encoder;
 mod frame;
 mod history;
 mod row;
+mod scanner;
 mod transcript;
 
 pub use decoder::Decoder;
 pub use encoder::Encoder;
 pub use frame::{HEADER_BYTES, MAX_PAYLOAD_BYTES};
+pub use scanner::Scanner;
 
 use crate::protocol::Protocol;
 

@@ -243,6 +243,7 @@ fn later_rows() -> Vec<(Protocol, Row<'static>)> {
         (Protocol::V12, Row::Quota { has_grace: true }),
         (Protocol::V13, Row::KeptQuotaGrace { is_kept: true }),
         (Protocol::V13, Row::SoftLimits { only_warn: true }),
+        (Protocol::V15, Row::Ancestors { ids: vec![ID] }),
     ]
 }
 
@@ -258,13 +259,13 @@ fn rows_match_the_samples_of_later_versions() {
     let rows: Vec<_> = base_rows.map(|row| (V7, row)).chain(later_rows()).collect();
 
     let mut samples = Vec::new();
-    for version in (Protocol::V8.0..=Protocol::V14.0).map(Protocol) {
+    for version in (Protocol::V8.0..=Protocol::V15.0).map(Protocol) {
         for (number, (first, row)) in rows.iter().enumerate().filter(|(_, (first, _))| *first <= version) {
             let name = format!("{version}: {number} {:?}", row.kind());
             let bytes = encode(row, version);
             let decoded = Row::decode(version, &mut &bytes[..]).unwrap_or_else(|bad| panic!("{name}: {bad:?}"));
             assert_eq!(encode(&decoded, version), bytes, "{name}");
-            if version == Protocol::V14 {
+            if version == Protocol::V15 {
                 assert_eq!(&decoded, row, "{name}");
             }
 
@@ -278,6 +279,9 @@ fn rows_match_the_samples_of_later_versions() {
         frame::Header::seal(version, 7, &mut chunk);
         samples.push((format!("{version}: a chunk"), chunk));
     }
-    let recorded = include_str!("../../../../samples/snapshot-8-to-14.txt");
+    let recorded = concat!(
+        include_str!("../../../../samples/snapshot-8-to-14.txt"),
+        include_str!("../../../../samples/snapshot-15.txt")
+    );
     lictor_samples::assert_same("a later version of snapshots", recorded, samples);
 }
