@@ -110,7 +110,7 @@ fn ignored_hangups_stay_ignored() {
     let lock = agent.run("trap '' HUP", &["lock", "p", &line("lock")]);
     let watch = agent.run("trap '' HUP", &["watch", "-type=nodes", &line("watch")]);
     let exec = agent.run("trap '' HUP", &["exec", "-wait=20s", &line("exec")]);
-    for (mut process, name, code) in [(lock, "lock", 0), (watch, "watch", 0), (exec, "exec", 1)] {
+    for (mut process, name, code) in [(lock, "lock", 2), (watch, "watch", 0), (exec, "exec", 1)] {
         line_in(&file(name));
         assert!(process.ignores_hangups(), "{name}");
         process.signal(Signal::HUP);
@@ -141,22 +141,22 @@ fn background_jobs_are_killed_with_a_signalled_command() {
     let mut lock = agent.run("", &["lock", "p", &line]);
     let job = line_in(&file);
     lock.signal(Signal::HUP);
-    assert_eq!(lock.ended(), Some(0));
+    assert_eq!(lock.ended(), Some(2));
     let command_line = || fs::read(format!("/proc/{job}/cmdline")).unwrap_or_default();
     until("the background job ends", || command_line().is_empty().then_some(()));
 }
 
 #[test]
-fn lost_lock_is_a_failure_only_with_child_exit_code() {
+fn lost_lock_is_a_failure_although_the_command_succeeds() {
     let agent = Agent::start("127.0.67.4");
     let directory = tempfile::tempdir().unwrap();
-    for (options, code) in [(&["-child-exit-code"][..], 2), (&[], 0)] {
-        let file = directory.path().join(code.to_string());
+    for options in [&["-child-exit-code=false"][..], &[]] {
+        let file = directory.path().join(options.len().to_string());
         let work = "while :; do sleep 0.01; done";
         let line = format!("trap 'exit 0' TERM; echo $LICTOR_LOCK_SESSION > {}; {work}", file.display());
         let mut lock = agent.run("", &[&["lock"], options, &["-lock-delay=0s", "p", &line]].concat());
         let session = line_in(&file);
         agent.client.call(|api| async { api.sessions().destroy(&session).await }).unwrap();
-        assert_eq!(lock.ended(), Some(code));
+        assert_eq!(lock.ended(), Some(2), "{options:?}");
     }
 }

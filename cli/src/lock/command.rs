@@ -48,7 +48,7 @@ impl Command {
     }
 
     /// Waits for the command to end, and returns whether it succeeded. Stops the command if the lock is lost or if this
-    /// process receives SIGINT or SIGTERM. If the lock is lost, the command counts as failed regardless of its exit status.
+    /// process receives SIGINT or SIGTERM.
     pub(super) async fn supervise(mut self, held: &lock::Guard, signals: &mut Signals) -> bool {
         loop {
             tokio::select! {
@@ -62,10 +62,7 @@ impl Command {
                     _ => self.forward(signal),
                 },
                 ended = self.child.ended() => return self.finish(ended).await,
-                () = held.lost() => {
-                    self.stop("Lock lost, killing child").await;
-                    return false;
-                }
+                () = held.lost() => return self.stop("Lock lost, killing child").await,
                 (terminal, signal) = next_signal(self.terminal.as_mut()) => match terminal.handle(signal, &self.child) {
                     Outcome::Handled => {}
                     Outcome::Signalled => self.is_signalled = true,

@@ -35,9 +35,8 @@ const TAKEOVER: Duration = Duration::from_millis(50);
 /// this process. The other signals are forwarded to the command.
 const HANDLED: [Signal; 8] =
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::WINCH, Signal::TSTP];
-/// The exit status of `lictor lock -child-exit-code` if the child command fails. A command that is terminated after
-/// losing the lock also counts as failed.
-const CHILD_FAILED: u8 = 2;
+/// The exit status if the lock is lost or the command fails.
+const FAILED: u8 = 2;
 
 /// Runs a command while holding a lock
 #[derive(Debug, clap::Args)]
@@ -57,11 +56,11 @@ const CHILD_FAILED: u8 = 2;
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Exit with status 2 if the command fails, or if it is stopped because the lock was lost. Without this option, the
-    /// exit status does not depend on the command.
-    #[arg(long)]
-    child_exit_code: bool,
-    /// How long the lock stays unavailable after a holder loses it without releasing it. [default: 15s]
+    /// Exit with status 2 if the command fails. A lost lock always gives status 2. [default: true]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    child_exit_code: Option<bool>,
+    /// How long the lock stays unavailable after a holder loses it without releasing it. A shorter delay than the default
+    /// lets two commands overlap. [default: the TTL plus 10s, up to 60s]
     #[arg(long, value_name = "duration")]
     lock_delay: Option<String>,
     /// Number of consecutive retries, one second apart, when the agent returns errors. After that, the lock is
@@ -171,7 +170,7 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
         limit,
         timeout,
         pass_stdin: args.pass_stdin,
-        child_exit_code: args.child_exit_code,
+        child_exit_code: args.child_exit_code.unwrap_or(true),
         verbose: args.verbose,
     })
 }
@@ -285,6 +284,24 @@ impl LockPlan {
                 false
             }
         };
+
+        // The command may have ended by itself after the loss, for example while this process was suspended.
+        let is_lost = held.is_lost();
+        if is_lost {
+            complain!("Lock lost: the lock on {} ended or could not be confirmed while the command ran", self.prefix);
+        }
+        let has_failed = is_lost || self.child_exit_code && !succeeded;
+        match self.release(lock, held).await {
+            Ok(()) if !has_failed => return Ok(ExitCode::SUCCESS),
+            Ok(()) => {}
+            Err(CommandError(why)) if has_failed => complain!("{why}"),
+            Err(error) => return Err(error),
+        }
+        Ok(FAILED.into())
+    }
+
+    /// Releases the lock, and deletes its key unless another client uses it.
+    async fn release(&self, lock: &Resource, held: lock::Guard) -> Result<(), CommandError> {
         held.release().await.map_err(|error| failed("release", error))?;
         sleep(TAKEOVER).await;
         match lock.clean_up().await {
@@ -292,13 +309,7 @@ impl LockPlan {
             Err(LockError::InUse(_)) => self.say(|| "Cleanup aborted, lock in use".to_owned()),
             Err(error) => return Err(failed("cleanup", error)),
         }
-        if !succeeded && !self.child_exit_code {
-            hint::hint(
-                "The child command failed, but \"lictor lock\" exits with status 0. To exit with status 2 in this \
-                 case, use -child-exit-code.",
-            );
-        }
-        Ok(if self.child_exit_code && !succeeded { CHILD_FAILED.into() } else { ExitCode::SUCCESS })
+        Ok(())
     }
 }
 

@@ -91,9 +91,9 @@ impl Test {
             has_access_control: false,
             seeds: 0..100,
             jobs: thread::available_parallelism().map_or(1, usize::from),
-            fault_phase: Duration::from_secs(100),
+            fault_phase: Duration::from_secs(110),
             recovery_phase: None,
-            long_outage: Duration::from_secs(55),
+            long_outage: Duration::from_secs(65),
             shrink_time: Duration::from_secs(15),
             checks_determinism: false,
             #[cfg(madsim)]
@@ -133,7 +133,7 @@ impl Test {
         Self { jobs, ..self }
     }
 
-    /// Sets the simulated time during which faults happen. The default is 100 seconds.
+    /// Sets the simulated time during which faults happen. The default is 110 seconds.
     ///
     /// # Panics
     /// Panics unless `duration` is from one second to one hour.
@@ -149,7 +149,7 @@ impl Test {
         Self { recovery_phase: Some(checked(duration)), ..self }
     }
 
-    /// Sets the duration of a guest's long pauses, partitions and downtimes. The default is 55 seconds.
+    /// Sets the duration of a guest's long pauses, partitions and downtimes. The default is 65 seconds.
     ///
     /// A paused guest loses its lock to another guest only if this duration exceeds twice the session's TTL plus the
     /// lock delay. The [fault phase](Self::fault_phase) must be even longer.

@@ -37,11 +37,11 @@ fn seeds_find_the_write_after_a_lost_lock() {
 
 #[test]
 fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
-    let pause = GuestFault::new(sweep(1_000, 9_000), Target::Reader, Action::Pause, 55_000);
+    let pause = GuestFault::new(sweep(1_000, 9_000), Target::Reader, Action::Pause, 65_000);
     let noise = GuestFault::new(sweep(200, 2_000), Target::Holder, Action::Pause, 200);
     for test in sweep(vec![Test::servers(1)], on_each_runtime(Test::servers(1))) {
         let options = lictor_sim::shrink::Options { jobs: sweep(1, 2), time_limit: None };
-        let plan = plan_with(sweep(57, 70), &[noise.clone(), pause.clone()]);
+        let plan = plan_with(sweep(67, 80), &[noise.clone(), pause.clone()]);
         let shrunk = lictor_sim::shrink::shrink(&plan, options, |plan| test.simulation(plan, unfenced), |_, _| {});
         let plan = shrunk.expect("the plan fails").plan;
         let actions: Vec<Action> = GuestFault::of(&plan).unwrap().iter().map(|fault| fault.action).collect();
@@ -107,7 +107,7 @@ fn custom_checks_see_every_change() {
             // A guest may write the same binary value twice, even though the value looks like those of the simulator's
             // built-in clients.
             client.kv().put("key", 7_u64.to_le_bytes()).await?;
-            client.kv().put("key", 7_u64.to_le_bytes()).await?;
+            client.kv().put("key", 7_u64.to_le_bytes()).flags(1).await?;
             client.kv().delete_tree("k").await
         });
         sim.check_history("key", |changes| match changes {

@@ -46,10 +46,10 @@ fn lock_passes_a_fencing_token_and_reports_the_exit_status() {
     assert!(next > index.parse().unwrap(), "although the key was deleted in between");
     assert_eq!(agent.get("/v1/kv/a?keys").status, 404);
 
-    let failed = run(&agent, &["lock", "-child-exit-code", "a", "exit 7"]);
+    let failed = run(&agent, &["lock", "a", "exit 7"]);
     assert_eq!(failed.status.code(), Some(2));
     assert_eq!((stdout(&failed), &failed.stderr[..]), ("", &b"Error running handler: exit status 7\n"[..]));
-    assert_eq!(run(&agent, &["lock", "a", "exit 7"]).status.code(), Some(0));
+    assert_eq!(run(&agent, &["lock", "-child-exit-code=false", "a", "exit 7"]).status.code(), Some(0));
     let told = run(&agent, &["lock", "-verbose", "a", "echo hi"]);
     let expected = [
         "Setting up lock at path: a/.lock",
@@ -68,7 +68,7 @@ fn lock_passes_a_fencing_token_and_reports_the_exit_status() {
 #[test]
 fn signals_reach_the_command_under_a_lock() {
     let agent = dev();
-    let line = "trap 'echo got usr1' USR1; trap 'echo got term; exit' TERM; echo up; while :; do sleep 0.01; done";
+    let line = "trap 'echo got usr1' USR1; trap 'echo got term; exit 0' TERM; echo up; while :; do sleep 0.01; done";
     let mut lock = Process::run(lictor(&agent, &["lock", "-verbose", "a", line]));
     let says = |word: &str| until(word, || lock.output().lines().any(|said| said == word).then_some(()));
     says("up");
@@ -91,7 +91,7 @@ fn command_that_ignores_sigterm_is_killed_after_the_lock_is_lost() {
     until("it is up", || lock.output().lines().any(|said| said == "up").then_some(()));
     let session = agent.get("/v1/kv/a/.lock").json()[0]["Session"].as_str().unwrap().to_owned();
     agent.put(&format!("/v1/session/destroy/{session}"), b"");
-    assert_eq!(lock.wait().code(), Some(0), "{}", lock.output());
+    assert_eq!(lock.wait().code(), Some(2), "{}", lock.output());
     for word in [
         "Lock lost, killing child",
         "Child did not exit after grace period of 5s",

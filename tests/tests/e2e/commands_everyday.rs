@@ -142,7 +142,6 @@ fn terminal_shows_a_hint_when_a_command_did_nothing() {
         ("kv get -datacenter=none a", "lictor catalog datacenters"),
         ("members -status=failed", "No member has"),
         ("force-leave nobody", "no member named"),
-        ("lock job false", "-child-exit-code"),
     ] {
         assert_hint(&agent, args, hint);
     }

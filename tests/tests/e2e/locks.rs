@@ -242,7 +242,7 @@ fn paused_holder_is_replaced_in_time(cluster: &Cluster, journal: &Journal) {
     assert!(after.clone().all(|(_, who)| who == "next") && after.count() > 0);
 
     successor.signal(Signal::TERM);
-    assert_eq!(successor.wait().code(), Some(0), "{}", successor.output());
+    assert_eq!(successor.wait().code(), Some(2), "{}", successor.output());
 }
 
 /// Runs `run` with a client for `agent` on a new async runtime.

@@ -23,10 +23,12 @@
 //!
 //! # Guarantees
 //!
-//! A session lasts for at least its TTL after the last renewal, unless its node fails or the session is destroyed.
-//! After the session ends, other sessions must also wait for the lock delay before they can acquire its locks. A
-//! running holder detects the loss before then: [`Guard::lost`] completes when the key shows another holder. Even if no
-//! agent is reachable, `Guard::lost` completes within one TTL after the last successful renewal *was sent*.
+//! With the default lock delay, a [`Lock`] has one running holder, if each holder stops within five seconds after
+//! [`Guard::lost`] completes. That holds for any TTL, however the session ends. Even if no agent is reachable, `Guard::lost`
+//! completes within one TTL, and at most 50 seconds, after the last successful renewal *was sent*. The lock delay is ten
+//! seconds longer.
+//!
+//! The guarantee does not cover a semaphore, the deletion of the key, the restore of a snapshot, or a paused holder.
 //!
 //! A paused holder cannot detect that it has lost the lock, and a request can be delayed in the network. Writes must
 //! therefore be fenced. Use [`Guard::fence`] for writes to the key-value store, and a [`Sequencer`] for other writes.

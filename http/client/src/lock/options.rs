@@ -17,13 +17,19 @@ const ACQUIRE_WAIT: Duration = Duration::from_secs(15);
 /// How long each blocking query may wait while the client holds the lock.
 const HOLD_WAIT: Duration = Duration::from_secs(60);
 
+/// The time that the default lock delay leaves between a holder's loss of confidence and the next acquisition. It covers
+/// five seconds in which the holder stops, and the drift of clocks.
+const STOP_MARGIN: Duration = Duration::from_secs(10);
+/// The longest lock delay that the servers apply.
+const MAX_LOCK_DELAY: Duration = Duration::from_secs(60);
+
 /// The settings of a lock or semaphore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct LockOptions {
     pub(super) name: String,
     pub(super) ttl: Duration,
-    pub(super) lock_delay: Option<Duration>,
+    lock_delay: Option<Duration>,
     pub(super) retries: u32,
     pub(super) value: Bytes,
 }
@@ -41,7 +47,8 @@ impl LockOptions {
         Self { name: name.into(), ..self }
     }
 
-    /// Sets the TTL of the session, which is 15 seconds by default. The session is renewed after half of the TTL.
+    /// Sets the TTL of the session, which is 15 seconds by default. The session is renewed after half of the TTL, and with
+    /// the default lock delay at least every 25 seconds.
     ///
     /// The servers reject a TTL below their `session_ttl_min`, which is 10 seconds by default. Acquiring then fails with
     /// [`LockError::Session`](super::LockError::Session).
@@ -50,7 +57,10 @@ impl LockOptions {
     }
 
     /// Sets the lock delay. If a session ends while it holds the lock, the lock stays unavailable for this long. The
-    /// default is 15 seconds.
+    /// default is the TTL plus 10 seconds, up to the servers' maximum of 60 seconds.
+    ///
+    /// With an explicit delay, a holder trusts each renewal for the whole TTL. Holders can then overlap, unless the delay
+    /// exceeds the TTL plus the time that a holder needs to stop.
     pub fn lock_delay(self, delay: Duration) -> Self {
         Self { lock_delay: Some(delay), ..self }
     }
@@ -64,6 +74,20 @@ impl LockOptions {
     /// Sets the value that a holder stores in its key, such as the holder's address.
     pub fn value(self, value: impl AsRef<[u8]>) -> Self {
         Self { value: Bytes::copy_from_slice(value.as_ref()), ..self }
+    }
+
+    /// Returns the lock delay of the session.
+    pub(super) fn session_lock_delay(&self) -> Duration {
+        self.lock_delay.unwrap_or_else(|| self.validity() + STOP_MARGIN)
+    }
+
+    /// Returns how long a holder may work after it has sent a successful renewal. The session can end right after that
+    /// renewal, so the default lock delay must outlast this time.
+    pub(super) fn validity(&self) -> Duration {
+        match self.lock_delay {
+            Some(_) => self.ttl,
+            None => self.ttl.min(MAX_LOCK_DELAY.saturating_sub(STOP_MARGIN)),
+        }
     }
 }
 

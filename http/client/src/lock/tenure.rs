@@ -14,7 +14,7 @@ use crate::endpoints::session::NewSession;
 use crate::error::Error;
 use crate::race::race;
 
-/// The divisor for the renewal timeout. One renewal request may take at most `ttl / RETRY_FRACTION`.
+/// The divisor for the renewal timeout. One renewal request may take at most `validity / RETRY_FRACTION`.
 const RETRY_FRACTION: u32 = 4;
 
 /// The session of one contender. The session starts when the contender begins to wait for a lock, and ends when the
@@ -101,7 +101,7 @@ impl Tenure {
     }
 }
 
-/// The earliest time at which the session's TTL can expire, on the client's clock. Clones share the value.
+/// The time at which the last successful renewal stops being valid, on the client's clock. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expiry(Arc<AtomicU64>);
 
@@ -120,9 +120,10 @@ impl Expiry {
 struct Lease {
     client: Client,
     id: String,
-    ttl: Duration,
-    /// The earliest time at which the session can expire: the send time of the last successful renewal, plus the TTL.
-    /// This is a safe bound, because the servers restart the TTL only after they receive a renewal.
+    /// How long a renewal is trusted. This is at most the TTL.
+    validity: Duration,
+    /// The send time of the last successful renewal, plus `validity`. This is a safe bound, because the session's TTL and
+    /// its lock delay can start only after the servers have received that renewal.
     expiry: Expiry,
     /// The time of the next renewal.
     due: Duration,
@@ -130,10 +131,7 @@ struct Lease {
 
 impl Lease {
     async fn create(client: Client, options: &LockOptions, limit: Duration) -> Result<Self, LockError> {
-        let mut session = NewSession::new(&options.name).ttl(options.ttl);
-        if let Some(delay) = options.lock_delay {
-            session = session.lock_delay(delay);
-        }
+        let session = NewSession::new(&options.name).ttl(options.ttl).lock_delay(options.session_lock_delay());
         let mut retries = Retries::new(&client, options.retries);
         // A refusal, such as the lack of a leader, explains more than the timeout of its retry.
         let mut cause = Error::Timeout(limit);
@@ -156,18 +154,18 @@ impl Lease {
             if limit == Duration::MAX { creating.await } else { client.timeout(limit, creating).await.flatten() };
         let (sent, id) = created.ok_or(LockError::Session(cause))?;
 
-        let mut lease = Self { client, id, ttl: options.ttl, expiry: Expiry::default(), due: sent };
+        let mut lease = Self { client, id, validity: options.validity(), expiry: Expiry::default(), due: sent };
         lease.renewed(sent);
         Ok(lease)
     }
 
     fn renewed(&mut self, sent: Duration) {
-        self.expiry.set(sent.saturating_add(self.ttl));
-        self.due = sent.saturating_add(self.ttl / 2);
+        self.expiry.set(sent.saturating_add(self.validity));
+        self.due = sent.saturating_add(self.validity / 2);
     }
 
-    /// Keeps renewing the session, and returns when the session has ended. Also returns if no renewal has succeeded for
-    /// one TTL, because the session may then have ended.
+    /// Keeps renewing the session, and returns when the session has ended. Also returns once the last successful renewal
+    /// is too old, because another session may soon hold the lock.
     async fn keep_alive(&mut self) {
         loop {
             let end = self.expiry.get();
@@ -176,13 +174,13 @@ impl Lease {
             if sent >= end {
                 return;
             }
-            let request_timeout = (end - sent).min(self.ttl / RETRY_FRACTION);
+            let request_timeout = (end - sent).min(self.validity / RETRY_FRACTION);
             match self.client.timeout(request_timeout, self.client.sessions().renew(&self.id)).await {
                 // The renewal came too late. A guard may already have reported the lock as lost, and that is final.
                 Some(Ok(Some(_))) if self.client.now() >= end => return,
                 Some(Ok(Some(_))) => self.renewed(sent),
                 Some(Ok(None)) => return,
-                Some(Err(_)) | None => self.due = self.client.now() + PAUSE.min(self.ttl / RETRY_FRACTION),
+                Some(Err(_)) | None => self.due = self.client.now() + PAUSE.min(self.validity / RETRY_FRACTION),
             }
         }
     }

@@ -47,6 +47,30 @@ async fn a_lock_is_lost_one_ttl_after_the_last_renewal_was_sent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn default_lock_delay_outlasts_an_isolated_holder_for_any_ttl() {
+    for (ttl, lost_after, delay) in
+        [(10, 10, "20s"), (15, 15, "25s"), (50, 50, "1m0s"), (51, 50, "1m0s"), (86_400, 50, "1m0s")]
+    {
+        let (script, client) = Script::start(acquired([]));
+        let options = LockOptions::default().ttl(Duration::from_secs(ttl)).retries(u32::MAX);
+        client.lock("l").with(options).acquire().await.unwrap().lost().await;
+
+        assert_eq!(client.now().as_secs(), lost_after, "TTL {ttl}");
+        assert_eq!(script.log(&format!(r#""LockDelay":"{delay}""#)).len(), 1, "{:?}", script.log("create"));
+        assert_eq!(script.log("renew")[0], format!("{} PUT /v1/session/renew/me", lost_after / 2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn explicit_lock_delay_is_sent_unchanged_and_keeps_the_whole_ttl() {
+    let (script, client) = Script::start(acquired([]));
+    let options = LockOptions::default().ttl(Duration::from_secs(120)).lock_delay(Duration::from_secs(15));
+    client.lock("l").with(options.retries(u32::MAX)).acquire().await.unwrap().lost().await;
+    assert_eq!(client.now().as_secs(), 120);
+    assert_eq!(script.log(r#""LockDelay":"15s""#).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn lock_is_lost_when_its_key_or_session_check_fails() {
     for (steps, seconds) in [
         (vec![held_by(Some("other"))], 0),

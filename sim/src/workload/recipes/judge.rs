@@ -7,7 +7,7 @@ use lictor_core::id::{Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
 use super::programs::{FENCED, LOCK, RECORD, Report, SEMAPHORE, WATCHED};
-use super::settings::{MAX_LOCK_DELAY_MS, Role, Settings, TTL};
+use super::settings::{Role, Settings, TTL};
 use crate::guest::Supervisor;
 use crate::kernel::oracle::lock::is_replacement;
 use crate::kernel::oracle::model::{Model, Row};
@@ -24,6 +24,9 @@ pub(crate) const RECOVERY: Duration = Duration::from_secs(45);
 
 /// The time limit for a blocking query to report a change when there are no faults.
 const NOTICE: Duration = Duration::from_secs(20);
+
+/// The time that a holder may need to stop, which is that between SIGTERM and SIGKILL in `lictor lock`.
+const STOPS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The time allowed for a running guest to poll its tasks.
 const SLACK: Duration = Duration::from_millis(100);
@@ -72,6 +75,8 @@ pub(super) struct Judge {
     last_progress: BTreeMap<&'static str, Instant>,
     /// The last log entry before each guest's latest call to `acquire`.
     contending_since: BTreeMap<usize, Index>,
+    /// The session of each guest's latest lock, and the last time at which its guard did not report a loss.
+    confident: BTreeMap<usize, (SessionId, Instant)>,
     counts: RecipeCounts,
 }
 
@@ -82,6 +87,7 @@ impl Judge {
             watches: BTreeMap::new(),
             last_progress: BTreeMap::new(),
             contending_since: BTreeMap::new(),
+            confident: BTreeMap::new(),
             counts: RecipeCounts::default(),
         }
     }
@@ -93,7 +99,7 @@ impl Judge {
 
     /// Returns how long it can take for all sessions and lock delays to end.
     pub(super) fn time_to_unlock(&self) -> Duration {
-        let longest = (TTL * 2 + Duration::from_millis(MAX_LOCK_DELAY_MS)) * 11 / 10 + Duration::from_secs(8);
+        let longest = (TTL * 2 + self.settings.longest_lock_delay()) * 11 / 10 + Duration::from_secs(8);
         if self.settings.clients.is_empty() { Duration::ZERO } else { longest }
     }
 
@@ -120,8 +126,15 @@ impl Judge {
     ) -> Result<(), Finding> {
         let now = world.now();
         match report {
-            Report::Acquired { session, token } => return self.check_acquired(world, guest, session, token),
+            Report::Acquired { session, token } => {
+                self.check_acquired(world, guest, session, token)?;
+                return self.check_one_running_holder(world);
+            }
             Report::Holding { session, is_lost } => {
+                if !is_lost && self.key(guest) == LOCK && self.settings.lock_delay_ms.is_none() {
+                    self.confident.insert(guest, (session, now));
+                    self.check_one_running_holder(world)?;
+                }
                 let running_since = guests.running_since(guest).unwrap_or(now);
                 return self.check_holding(world, guest, running_since, session, is_lost);
             }
@@ -139,6 +152,20 @@ impl Judge {
             Report::WatchFailed(delay) => {
                 self.counts.watch_errors += 1;
                 self.watches.entry(guest).or_default().resumes_at = now + delay;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the default timings give the holder of an ended session time to stop before the next acquisition.
+    fn check_one_running_holder(&self, world: &World) -> Result<(), Finding> {
+        for (guest, (session, confident)) in &self.confident {
+            let Some(next) = acquisition_after_end(&world.record.model, *session) else { continue };
+            let acquired = world.record.committed_at(next);
+            checked("recipes/one-running-holder");
+            if acquired < *confident + STOPS_WITHIN {
+                let text = format!("still trusted its lock at {confident}, and the next holder got it at {acquired}");
+                return Err(self.finding(*guest, "one-running-holder", &text));
             }
         }
         Ok(())
@@ -336,7 +363,8 @@ impl Judge {
         for (role, key) in [(Role::Locker, LOCK), (Role::Contender, RECORD)] {
             checked("recipes/progress");
             let since = self.last_progress.get(key).map_or(calm, |last| calm.max(*last));
-            if self.settings.clients.iter().any(|client| client.role == role) && world.now() > since + RECOVERY {
+            let deadline = since + RECOVERY + self.settings.extra_recovery();
+            if self.settings.clients.iter().any(|client| client.role == role) && world.now() > deadline {
                 let text =
                     format!("no guest program has held the lock {key:?} since {since}, although there were no faults");
                 return Err(Finding {
@@ -394,6 +422,20 @@ fn holders(record: &Row) -> Vec<SessionId> {
 /// semaphore's record.
 fn holds(key: &str, row: &Row, session: SessionId) -> bool {
     if key == LOCK { row.holder == Some(session) } else { holders(row).contains(&session) }
+}
+
+/// Returns the log index of the lock's next acquisition, if `session` has lost the lock by ending. Returns `None` after a
+/// release, an earlier deletion of the key, or a restore or rollback.
+fn acquisition_after_end(model: &Model, session: SessionId) -> Option<Index> {
+    let (ended, _) = model.sessions.record(session)?.ended?;
+    let held = last_held(model, LOCK, session)?;
+    let later = || model.versions(LOCK.as_bytes()).iter().filter(move |version| version.index > held);
+    later().next().filter(|version| version.index == ended)?;
+
+    let next = later().find(|version| version.row.as_ref().is_some_and(|row| row.holder.is_some()))?.index;
+    let is_reverted = later().any(|version| version.index <= next && version.is_reverted);
+    let is_restored = model.restores().iter().any(|index| (held..=next).contains(index));
+    (!is_reverted && !is_restored).then_some(next)
 }
 
 /// Finds the last version of `key` that names the session as a holder, and returns that version's index.

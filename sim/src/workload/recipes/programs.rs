@@ -69,11 +69,15 @@ struct Context {
 /// Returns the program of the guest with this number.
 pub(super) fn build(settings: &Settings, number: usize, reports: &Reports) -> Program {
     let plan = &settings.clients[number];
+    let mut options = LockOptions::default().ttl(TTL);
+    if let Some(delay) = settings.lock_delay_ms {
+        options = options.lock_delay(Duration::from_millis(delay));
+    }
     let context = Context {
         number,
         period: Duration::from_millis(plan.period_ms),
         slots: settings.slots,
-        options: LockOptions::default().ttl(TTL).lock_delay(Duration::from_millis(settings.lock_delay_ms)),
+        options,
         reports: reports.clone(),
     };
     let role = plan.role;

@@ -11,8 +11,11 @@ use crate::workload::Cluster;
 /// TTL of all sessions, which is the minimum that agents accept by default.
 pub(super) const TTL: Duration = Duration::from_secs(10);
 
-/// Maximum lock delay. The progress deadline, `RECOVERY`, depends on this value.
-pub(super) const MAX_LOCK_DELAY_MS: u64 = 5_000;
+/// Maximum explicit lock delay. The progress deadline, `RECOVERY`, depends on this value.
+const MAX_LOCK_DELAY_MS: u64 = 5_000;
+
+/// The client library's default lock delay for [`TTL`].
+const DEFAULT_LOCK_DELAY_MS: u64 = 20_000;
 
 /// Maximum value of a guest's `period_ms`: one hour.
 const MAX_PERIOD_MS: u64 = 3_600_000;
@@ -23,7 +26,8 @@ pub(super) struct Settings {
     pub(super) clients: Vec<GuestPlan>,
     /// Number of slots of the semaphore.
     pub(super) slots: u64,
-    pub(super) lock_delay_ms: u64,
+    /// The lock delay, or `None` for the client library's default, which guarantees one running holder.
+    pub(super) lock_delay_ms: Option<u64>,
     faults: Vec<GuestFault>,
 }
 
@@ -56,7 +60,7 @@ pub(super) enum Role {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { clients: Vec::new(), slots: 1, lock_delay_ms: 1_000, faults: Vec::new() }
+        Self { clients: Vec::new(), slots: 1, lock_delay_ms: Some(1_000), faults: Vec::new() }
     }
 }
 
@@ -87,15 +91,28 @@ impl Settings {
         let lock_delay_ms = *rng.pick(&[1, 1_000, MAX_LOCK_DELAY_MS]);
         let names: Vec<String> = clients.iter().map(|client| client.name.clone()).collect();
         let long_ms = TTL.as_millis() as u64 * 2 + lock_delay_ms + 3_000;
+        // Only a lock has a lock delay.
+        let uses_default = mix == 1 && lock_delay_ms == MAX_LOCK_DELAY_MS;
+        let lock_delay_ms = (!uses_default).then_some(lock_delay_ms);
         Self { faults: GuestFault::draw(rng, &names, cluster.fault_ms, long_ms), clients, slots, lock_delay_ms }
+    }
+
+    /// Returns the longest lock delay that the deadlines must allow for.
+    pub(super) fn longest_lock_delay(&self) -> Duration {
+        Duration::from_millis(if self.lock_delay_ms.is_some() { MAX_LOCK_DELAY_MS } else { DEFAULT_LOCK_DELAY_MS })
+    }
+
+    /// Returns the time by which the lock delay exceeds what `RECOVERY` allows for.
+    pub(super) fn extra_recovery(&self) -> Duration {
+        self.longest_lock_delay().saturating_sub(Duration::from_millis(MAX_LOCK_DELAY_MS))
     }
 
     pub(super) fn check(&self, hosts: usize) -> Result<(), String> {
         if self.slots == 0 {
             return Err("`slots` must be at least 1".to_owned());
         }
-        if self.lock_delay_ms > MAX_LOCK_DELAY_MS {
-            return Err(format!("`lock_delay_ms` must be at most {MAX_LOCK_DELAY_MS}, but is {}", self.lock_delay_ms));
+        if let Some(delay) = self.lock_delay_ms.filter(|delay| *delay > MAX_LOCK_DELAY_MS) {
+            return Err(format!("`lock_delay_ms` must be at most {MAX_LOCK_DELAY_MS}, but is {delay}"));
         }
         for GuestPlan { name, host, period_ms, .. } in &self.clients {
             if *host >= hosts {
