@@ -44,11 +44,17 @@ pub fn joining(mut options: Vec<String>, whom: &Agent) -> Vec<String> {
 /// Panics if the agent does not respond with a list of members.
 #[must_use]
 pub fn status(agent: &Agent, name: &str) -> Option<&'static str> {
-    let members = agent.get("/v1/agent/members").json();
+    let members = members(agent)?;
     let member = members.as_array().expect("a list").iter().find(|member| member["Name"] == name)?;
     let names = ["none", "alive", "leaving", "left", "failed"];
     let number = member["Status"].as_u64().and_then(|number| usize::try_from(number).ok());
     number.and_then(|number| names.get(number)).copied()
+}
+
+/// Returns the agent's members, or `None` while no server can resolve the agent's default token.
+fn members(agent: &Agent) -> Option<serde_json::Value> {
+    let answer = agent.get("/v1/agent/members");
+    (answer.status != 500).then(|| answer.json())
 }
 
 /// Waits until `agent` reports all members in `names` as alive.
@@ -114,7 +120,7 @@ pub fn wait_for_voters(agent: &Agent, servers: &[&Agent]) {
     let mut wanted: Vec<_> = servers.iter().map(|server| voter(server)).collect();
     wanted.sort();
     until("the pool knows the servers by their IDs", || {
-        let members = agent.get("/v1/agent/members").json();
+        let members = members(agent)?;
         let members = members.as_array()?;
         // The status 0 marks a saved member that has not been seen since a restart.
         let seen = || members.iter().filter(|it| it["Status"] != 0);

@@ -256,12 +256,11 @@ impl Judge {
         if is_change && explains(&self.rights) {
             return Some(self.rights.clone());
         }
-        // While the primary is unreachable, the down policy keeps old permissions, or grants none or all.
+        // While the primary is unreachable, the down policy keeps old permissions, or grants all.
         self.rights_since(world, Instant::ZERO).into_iter().flatten().find(explains).or_else(|| {
             let allows = world.hosts[0].config.acl.when_down == lictor_core::config::DownPolicy::Allow;
-            let rights = if allows { everything() } else { Rights::new(Vec::new(), Access::Deny) };
             let is_cut_off = world.may_miss_primary_since(self.last.map_or(Instant::ZERO, |(_, received)| received));
-            exempts("changes/state-existed", is_cut_off && explains(&rights)).then_some(rights)
+            exempts("changes/state-existed", allows && is_cut_off && explains(&everything())).then(everything)
         })
     }
 

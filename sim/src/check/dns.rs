@@ -89,7 +89,7 @@ impl Checker for Dns {
             most: usize::MAX,
         };
         let judge = Judge { options: &options, asked: &asked, answer: &answer, is_elsewhere: false };
-        judge.check(std::slice::from_ref(state), false, None)?;
+        judge.check(std::slice::from_ref(state), None)?;
         // Only the workload that registered an alias knows its target.
         if !is_rare || answer.answers.iter().any(|record| record.target().is_some()) {
             return Ok(());

@@ -69,13 +69,11 @@ fn check_read(world: &mut World, call: &OpenCall, request: &history::Request, re
     let mut states = states.take_while(|state| index.is_none_or(|index| index == state.index().max(Index(1))));
     let found = states.find(|state| expected(state).as_ref() == Some(&content)).map(|state| state.applied);
     drop(states);
-    // The down policy replaces a token's permissions with none, or with access to all keys but not to accessors.
+    // The down policy `allow` replaces a token's permissions with access to all keys, but not to accessors.
     let is_unrestricted =
         |state: &State| state.history_reader(&|_| true).reply(request, false).as_ref() == Some(&content);
-    let follows_down_policy = || match world.hosts[call.host].config.acl.when_down {
-        DownPolicy::Allow => model.states(call.low(), high).any(|state| is_unrestricted(state)),
-        _ => content == Content::Prefixes(Vec::new()),
-    };
+    let allows = world.hosts[call.host].config.acl.when_down == DownPolicy::Allow;
+    let follows_down_policy = || allows && model.states(call.low(), high).any(|state| is_unrestricted(state));
     require!(
         found.is_some()
             || exempts("history/matches-model", world.may_miss_primary_since(call.invoked) && follows_down_policy()),

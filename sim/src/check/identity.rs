@@ -6,15 +6,13 @@
 //!
 //! The kernel checks that logs never mix and that an emptied server does not vote.
 
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::CallId;
 
-use super::window::Window;
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
-use crate::kernel::history::{entries_of, index_of};
+use crate::kernel::history::entries_of;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
 
 /// A checker that is idle until the operator makes a mistake.
 #[derive(Debug)]
@@ -64,11 +62,8 @@ impl Checker for Identity {
         };
         let Some(entries) = entries_of(response).filter(|_| call.invoked >= since) else { return Ok(()) };
         let (op, model) = (&world.record.history[op], &world.record.model);
-        let is_recent = index_of(response).is_some_and(|index| index > Index(1));
-        let is_hidden = || entries.is_empty() && is_recent && Window::of(world, call).may_hide();
         require!(
-            model.find(|key| op.concerns(key), entries, floor, model.applied()).is_some()
-                || exempts("identity/empty-server-answers-nothing", is_hidden()),
+            model.find(|key| op.concerns(key), entries, floor, model.applied()).is_some(),
             "identity/empty-server-answers-nothing",
             [Host(call.host)],
             "a read returned a state from before index {floor}, which only an emptied server has"

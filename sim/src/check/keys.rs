@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use lictor_core::api::Response;
-use lictor_core::api::kv::Request;
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::{Duration, Instant};
 
@@ -121,17 +120,7 @@ impl Checker for Keys {
         }
         let Some(id) = call.op else { return Ok(()) };
         let now = world.now();
-        let outcome = match answer.clone().outcome() {
-            // While the primary datacenter is down, the down policy may hide all keys from the management token.
-            Outcome::Answer(Response::KvEntries(read))
-                if world.may_miss_primary_since(call.invoked)
-                    && read.value.is_empty()
-                    && matches!(world.record.history[id].request, Request::List { .. }) =>
-            {
-                Outcome::Unknown("the result may have been filtered by ACLs")
-            }
-            outcome => outcome,
-        };
+        let outcome = answer.clone().outcome();
         if let Outcome::Answer(response) = &outcome {
             Self::check_response(world, id, call, response)
                 .inspect_err(|_| world.blame_operation(id, Some(&outcome)))?;

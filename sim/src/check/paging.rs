@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use lictor_core::api::kv::{self, Page, PageRequest};
 use lictor_core::api::{Error, Read, Request, Response};
+use lictor_core::config::DownPolicy;
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::Instant;
 
@@ -54,7 +55,9 @@ impl Checker for Paging {
         {
             return Ok(());
         }
-        if tally::exempts("paging/matches-log", world.may_miss_primary_since(call.invoked)) {
+        // The down policy `allow` shows all keys to the narrow token.
+        let may_see_more = is_narrow && world.hosts[call.host].config.acl.when_down == DownPolicy::Allow;
+        if tally::exempts("paging/matches-log", may_see_more && world.may_miss_primary_since(call.invoked)) {
             return Ok(());
         }
         check_page(world, call, read, is_narrow)

@@ -102,8 +102,8 @@ impl<'a> Window<'a> {
         self.datacenter == self.world.hosts[0].config.datacenter
     }
 
-    /// Returns whether `acl.down_policy` may have hidden all rows, because a fault kept a secondary datacenter from
-    /// resolving the read's token.
+    /// Returns whether `acl.down_policy` may have hidden a change from a waiting read, because a fault kept a secondary
+    /// datacenter from resolving the read's token.
     pub(crate) fn may_hide(&self) -> bool {
         self.world.may_miss_primary_since(self.since) || self.has_been(|it| it.may_miss_primary)
     }

@@ -27,7 +27,6 @@ use super::context::Context;
 use crate::api::cached::{self, Answer, Refresh};
 use crate::api::caveat::Caveat;
 use crate::api::{Call, Error, Reply, Request, Response, catalog};
-use crate::config::DownPolicy;
 use crate::id::{Index, Ticket};
 use crate::peers::wire;
 use crate::rng::Rng;
@@ -244,12 +243,8 @@ impl ReadCache {
     fn update_authority(&mut self, cx: &mut Context, id: u64, authority: Authority) -> Result<(), Error> {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.authority != authority) else { return Ok(()) };
         if authority.is_unresolved() && !entry.authority.is_unresolved() {
-            return match cx.config.acl.when_down {
-                DownPolicy::Allow => Ok(()),
-                DownPolicy::Deny | DownPolicy::ExtendCache => {
-                    Err(authorize::lacks(&authority, "read access to the cached result".to_owned()))
-                }
-            };
+            let is_blind = authorize::is_blind(&cx.config, &authority);
+            return if is_blind { Err(authorize::unresolved_error(&cx.config)) } else { Ok(()) };
         }
 
         lictor_base::reached!("a cached response is dropped because its token's rules have changed");

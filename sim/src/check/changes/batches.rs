@@ -16,7 +16,6 @@ use crate::check::CheckOutcome;
 use crate::check::window::Window;
 use crate::kernel::{OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
 
 /// The number of events per batch that are checked individually. The client's state is compared with the store after
 /// each of the first `COMPARED_EVENTS` events, and always at the end of the batch.
@@ -39,8 +38,6 @@ pub(crate) enum Resumed {
 #[derive(Debug, Default)]
 pub(crate) struct Batches {
     held: Rows,
-    /// The digests of the permissions under which the client has received rows.
-    readable: BTreeSet<Option<u64>>,
     /// The digests of the histories that the servers have named. Each election changes the digest.
     histories: BTreeSet<u64>,
     /// The index that the client had before the current multi-part update began. This is 0 if the update replaces the
@@ -131,18 +128,6 @@ fn check_purges(event: &Event, later: &[Step]) -> CheckOutcome {
 }
 
 impl Batches {
-    /// Returns whether the down policy may have hidden all rows of a batch. The client must then start over.
-    pub(crate) fn is_hidden(&mut self, world: &World, call: &OpenCall, batch: &Batch) -> bool {
-        let permissions = digests(&batch.position).map(|digests| digests[1]);
-        if batch.events.iter().any(|event| event.rows() > 0) {
-            self.readable.insert(permissions);
-        }
-        exempts(
-            "changes/state-existed",
-            world.may_miss_primary_since(call.invoked) && !self.readable.contains(&permissions),
-        )
-    }
-
     /// Checks the reply to a read that does not block.
     pub(crate) fn check(
         &mut self,

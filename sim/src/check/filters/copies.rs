@@ -83,9 +83,8 @@ impl Checker for Copies {
         let shown =
             rows_of(unwrapped(response)).map(|(rows, _)| if is_sorted_by_node { rows } else { normalized(rows) });
         let expected = |state: &State| readable(world, call, state, &state.acl);
-        let is_hidden = || shown.as_ref().is_some_and(Vec::is_empty) && window.may_hide();
         require!(
-            states.iter().any(|state| expected(state) == shown) || exempts("copies/read-is-current", is_hidden()),
+            states.iter().any(|state| expected(state) == shown),
             "copies/read-is-current",
             [],
             "no server had this result during the call\n    result: {shown:?}\n    latest: {:?}",

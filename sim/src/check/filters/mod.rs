@@ -100,9 +100,8 @@ fn check_result(
     meta: ReadMeta,
 ) -> CheckOutcome {
     let state = window.state_at(meta.index);
-    let is_exempt = |rule| exempts(rule, rows.is_empty() && window.may_hide());
     require!(
-        is_result(&state, request, response) || is_exempt("filter/exact-result"),
+        is_result(&state, request, response),
         "filter/exact-result",
         [],
         "the result is not that of its index {}\n    result:   {rows:?}\n    expected: {:?}",
@@ -114,7 +113,7 @@ fn check_result(
     }
     let window = Window { is_stale: window.is_stale && !matches!(response, Response::Refetched(_)), ..window };
     require!(
-        window.states().iter().any(|state| is_result(state, request, response)) || is_exempt("filter/read-is-current"),
+        window.states().iter().any(|state| is_result(state, request, response)),
         "filter/read-is-current",
         [],
         "the result at index {} was outdated before the read began",
@@ -123,8 +122,7 @@ fn check_result(
     if is_sorted(request) {
         let has_order = |expected: Vec<Row>| expected.iter().map(Row::node_name).eq(rows.iter().map(Row::node_name));
         require!(
-            window.states().iter().any(|state| result(state, request).is_none_or(has_order))
-                || is_exempt("filter/sorted-by-distance"),
+            window.states().iter().any(|state| result(state, request).is_none_or(has_order)),
             "filter/sorted-by-distance",
             [],
             "the nodes are not in the order of their distances: {:?}",

@@ -16,7 +16,6 @@ use super::catalog::{translate, translate_node};
 use super::{has_tag, instances_of, is_healthy};
 use crate::check::CheckOutcome;
 use crate::require;
-use crate::tally::exempts;
 
 /// The object that a DNS name refers to.
 #[derive(Clone, Debug, PartialEq)]
@@ -105,14 +104,10 @@ pub(crate) struct Judge<'a> {
 
 impl Judge<'_> {
     /// Checks the answer against each possible state of the store. `last` is the agent's last reply, or `None` if the
-    /// lookup sent no request to the agent. If `may_hide` is set, a read may also have seen no rows.
-    pub(crate) fn check(&self, states: &[Arc<State>], may_hide: bool, last: Option<&Reply>) -> CheckOutcome {
+    /// lookup sent no request to the agent.
+    pub(crate) fn check(&self, states: &[Arc<State>], last: Option<&Reply>) -> CheckOutcome {
         require!(
-            self.is_explained(states, last)
-                || exempts(
-                    "dns/exact-answer",
-                    may_hide && self.is_explained(&[states, &[Arc::default()]].concat(), last)
-                ),
+            self.is_explained(states, last),
             "dns/exact-answer",
             [],
             "the answer to {:?} matches no state that existed during the lookup\n    answer: {:?}\n    expected now: \

@@ -14,7 +14,6 @@ use super::{has_tag, instances_of, is_healthy};
 use crate::check::CheckOutcome;
 use crate::check::window::{Window, unwrapped};
 use crate::require;
-use crate::tally::exempts;
 
 /// The regular expression for query templates. The model can compute capture groups only for this expression.
 pub(crate) const REGEXP: &str = "^geo-([a-z]+)(-([a-z]+))?$";
@@ -96,8 +95,6 @@ struct Execution<'a> {
     /// The agent that received the call.
     agent: &'a str,
     client: Option<IpAddr>,
-    /// Whether the down policy hides the local instances.
-    is_hidden: bool,
 }
 
 /// Checks the reply to a request that executes or explains a prepared query. `agent` received the request.
@@ -105,7 +102,7 @@ pub(crate) fn check(window: Window<'_>, agent: &str, request: &api::Request, rep
     let (name, execution) = match request {
         _ if !matches!(reply, Ok(_) | Err(Error::NoSuchQuery | Error::BadQuery(_))) => return Ok(()),
         api::Request::Prepared(Request::Execute { name, limit, near, client, .. }) => {
-            (name, Execution { limit: *limit, near: near.as_deref(), agent, client: *client, is_hidden: false })
+            (name, Execution { limit: *limit, near: near.as_deref(), agent, client: *client })
         }
         api::Request::Prepared(Request::Explain { name, .. }) => (name, Execution::default()),
         _ => return Ok(()),
@@ -121,9 +118,8 @@ pub(crate) fn check(window: Window<'_>, agent: &str, request: &api::Request, rep
         _ => false,
     };
     let states = window.states();
-    let is_explained = |is_hidden| states.iter().any(|state| explains(state, Execution { is_hidden, ..execution }));
     require!(
-        is_explained(false) || exempts("query/exact-result", window.may_hide() && is_explained(true)),
+        states.iter().any(|state| explains(state, execution)),
         "query/exact-result",
         [],
         "the reply to {request:?} matches no state that existed during the call\n    newest definition of the \
@@ -146,7 +142,7 @@ impl Execution<'_> {
             return false;
         }
         let local = selected(state, lookup);
-        if !local.is_empty() && !self.is_hidden {
+        if !local.is_empty() {
             let is_local = result.datacenter == window.datacenter && result.failovers == 0;
             return is_local && self.is_sorted_selection(state, lookup, &local, &result.instances);
         }

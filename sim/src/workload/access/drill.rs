@@ -13,8 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use lictor_core::api::changes::{self, Selection};
 use lictor_core::api::kv::{self, PutMode};
-use lictor_core::api::{Consistency, ReadOptions, Request, Response, acl, agent, cached, catalog, event};
+use lictor_core::api::{
+    Consistency, ReadOptions, Request, Response, acl, agent, cached, catalog, coordinate, event, history, prepared,
+    session,
+};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Notice;
 use lictor_core::time::{Duration, Instant};
@@ -140,6 +144,27 @@ fn paths() -> Vec<Request> {
     ]
 }
 
+/// Returns the [`paths`], and a read of every kind whose result is filtered by the token.
+fn paths_and_listings() -> Vec<Request> {
+    let read = ReadOptions::default;
+    let selection = Selection::new(Vec::new(), vec![Bytes::new()], &[]).expect("one prefix is a valid selection");
+    let [name, node_filter, service_filter, tag_filter] = Default::default();
+    let listings: [Request; 11] = [
+        kv::Request::List { prefix: Bytes::new(), read: read() }.into(),
+        kv::Request::Keys { prefix: Bytes::new(), separator: Bytes::new(), read: read() }.into(),
+        kv::Request::Page { page: Box::new(kv::PageRequest::entries(Bytes::new(), 1)), read: read() }.into(),
+        history::Request::Prefixes { read: read() }.into(),
+        changes::Request::new(selection, None, Consistency::Default).into(),
+        session::Request::List { read: read() }.into(),
+        prepared::Request::List { read: read() }.into(),
+        coordinate::Request::Nodes { read: read() }.into(),
+        event::Request::List { name, node_filter, service_filter, tag_filter, index: 0, wait: None }.into(),
+        agent::Request::Services.into(),
+        agent::Request::Checks.into(),
+    ];
+    paths().into_iter().chain(listings).collect()
+}
+
 /// Returns the blocking requests that the test leaves open while it revokes a token. They wait for a key and a user
 /// event, both of which are created only after the revocation. `index` is the current index of the leader's store.
 fn waiting(index: Index) -> Vec<Request> {
@@ -231,12 +256,15 @@ impl Drill {
                 Grant(probes(&unused, &paths), "the token has been replicated and the primary datacenter is down"),
             ]),
             (DownPolicy::ExtendCache, false) => script.extend([
-                Refuse(probes(&unused, &paths), "the primary datacenter is down and no agent has cached the token"),
+                Refuse(
+                    probes(&unused, &paths_and_listings()),
+                    "the primary datacenter is down and no agent has cached the token",
+                ),
                 Grant(probes(&cached, &paths), "the token is cached and the down policy is `extend-cache`"),
             ]),
             (DownPolicy::Deny, _) => {
                 script.push_back(Refuse(
-                    probes(&forgotten, &paths),
+                    probes(&forgotten, &paths_and_listings()),
                     "the token was deleted and the down policy is `deny`",
                 ));
             }
@@ -397,6 +425,12 @@ impl Workload for Drill {
             }
             Some(Step::Refuse(_, why)) => {
                 require!(!is_granted, "access/revoked-token-denied", [], "{why}, but {host} allowed {request:?}");
+                require!(
+                    !matches!(answer, Answer::Reply(Ok(_))),
+                    "access/refusal-is-an-error",
+                    [],
+                    "{why}, but {host} answered {request:?} with an empty result instead of an error"
+                );
                 self.counts.refused += 1;
             }
             _ => {}

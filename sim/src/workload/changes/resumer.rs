@@ -85,11 +85,8 @@ impl Resumer {
 
     pub(super) fn handle_answer(&mut self, world: &World, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let Answer::Reply(Ok(Response::Changes(read))) = answer else { return Ok(()) };
-        self.position = None;
-        if !self.batches.is_hidden(world, call, &read.value) {
-            self.batches.check(world, call, (&self.selectors, self.resumed), read)?;
-            self.position = Some(read.value.position.clone());
-        }
+        self.batches.check(world, call, (&self.selectors, self.resumed), read)?;
+        self.position = Some(read.value.position.clone());
         self.resumed = Resumed::Unchanged;
         Ok(())
     }

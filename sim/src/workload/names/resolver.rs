@@ -74,7 +74,7 @@ impl Names {
                 let window =
                     Window { world, datacenter: &asked.datacenter, since: *since, is_stale: self.options.allow_stale };
                 let judge = Judge { options: &self.options, asked, answer: &answer, is_elsewhere };
-                judge.check(&window.states(), window.may_hide(), last)?;
+                judge.check(&window.states(), last)?;
                 self.counts.answers += u64::from(!answer.answers.is_empty());
                 self.counts.missing += u64::from(answer.code == Code::NoSuchName);
                 return check_following(&asked.question, answer).map(|()| None);

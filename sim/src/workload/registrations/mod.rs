@@ -210,12 +210,8 @@ impl Traffic for RegistrationClients {
             (Request::Agent(_), Answer::Reply(_)) if self.is_unanswered[host] => self.is_unanswered[host] = false,
             (Request::Agent(request), Answer::Reply(reply)) => {
                 let agent = world.agent(host).filter(|_| world.hosts[host].generation == call.generation);
-                // An agent that cannot resolve the token applies the down policy.
-                let may_miss_servers =
-                    world.hosts[host].config.acl.is_on() && !world.is_connected_since(host, call.invoked);
-                let may_hide = may_miss_servers || world.may_miss_primary_since(call.invoked);
                 self.registries[host]
-                    .check_reply(agent.map(Agent::local), request, reply, may_hide)
+                    .check_reply(agent.map(Agent::local), request, reply)
                     .map_err(|why| blame(host, &why))?;
             }
             (Request::Agent(_), _) => self.is_unanswered[host] = true,

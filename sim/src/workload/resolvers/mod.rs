@@ -233,8 +233,6 @@ impl Resolvers {
         let Some(paused) = self.plan.paused.filter(|paused| is_settled && is_independent(*paused)) else {
             return Ok(());
         };
-        // After a pause, a server's token lookups may have timed out, and the down policy may then hide all instances.
-        let may_hide = world.plan.has_access_control();
         let lacks_names = |number| {
             let datacenter = &datacenter_name(number);
             let states = Window { datacenter, ..Window::local(world, *begun) }.states();
@@ -244,7 +242,7 @@ impl Resolvers {
             return Ok(());
         }
         require!(
-            is_complete || *homes == [paused] && (code != Code::NoSuchName || may_hide),
+            is_complete || *homes == [paused] && code != Code::NoSuchName,
             "dns/survives-paused-datacenter",
             [Host(*host)],
             "the only fault is a pause of datacenter {}, but after {:?}, {host} answered the lookup of {name} with \

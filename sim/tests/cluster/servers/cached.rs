@@ -166,7 +166,7 @@ fn down_policy_decides_whether_a_cache_entry_is_served() {
         cluster.run(TTL);
         let reply = cluster.ask_as(CLIENT, "t", health("db"));
         assert_eq!(is_hit(&reply), is_served, "{reply:?}");
-        assert!(is_served || reply.is_err_and(|error| error.is_permission_denied()));
+        assert!(is_served || matches!(reply, Err(Error::DatacenterUnreachable(_))), "{reply:?}");
     }
 }
 

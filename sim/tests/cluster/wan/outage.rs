@@ -3,7 +3,8 @@
 use lictor_core::api::acl::{
     AgentToken, Change, Grants, Link, Policy, Query, Records, Request, RuleSet, Token, TokenSpec,
 };
-use lictor_core::api::{Error, ReadOptions, Reply, Response, agent};
+use lictor_core::api::txn::{self, KvOp, Op, Verb};
+use lictor_core::api::{self, Error, ReadOptions, Reply, Response, agent, catalog, coordinate, kv, prepared, session};
 use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use lictor_sim::Cluster;
 use lictor_tests::sweep;
@@ -217,4 +218,72 @@ fn deletion_cached_only_by_servers_reaches_a_client_agent() {
     (11..=13).for_each(|at| assert_eq!(cluster.use_token(at, &token.id), UNKNOWN));
     cluster.cut_off_primary();
     assert_eq!(cluster.use_token(14, &token.id), UNKNOWN);
+}
+
+fn list_keys(read: ReadOptions) -> api::Request {
+    kv::Request::List { prefix: "".into(), read }.into()
+}
+
+/// Returns reads whose results are filtered by the token.
+fn listings() -> Vec<api::Request> {
+    let read = ReadOptions::default;
+    let tree = KvOp {
+        verb: Verb::GetTree,
+        key: "k".into(),
+        value: "".into(),
+        flags: 0,
+        index: read().index,
+        session: String::new(),
+    };
+    vec![
+        list_keys(read()),
+        kv::Request::Keys { prefix: "".into(), separator: "/".into(), read: read() }.into(),
+        txn::Request { ops: vec![Op::Kv(tree)], read: read() }.into(),
+        session::Request::List { read: read() }.into(),
+        prepared::Request::List { read: read() }.into(),
+        coordinate::Request::Nodes { read: read() }.into(),
+        catalog::Request::Node { name: "n11".to_owned(), read: read() }.into(),
+        agent::Request::Members { wan: false }.into(),
+        agent::Request::Services.into(),
+    ]
+}
+
+#[test]
+fn reads_fail_instead_of_returning_nothing() {
+    let unreachable = Err(Error::DatacenterUnreachable("dc1".to_owned()));
+    let (mut cluster, token) = with_token(6, |config| config.acl.when_down = DownPolicy::Deny);
+    assert_eq!(cluster.ask_as(11, &token.id, put("k", "1")), DONE);
+    let Ok(Response::KvEntries(known)) = cluster.ask_as(11, &token.id, list_keys(ReadOptions::default())) else {
+        panic!("no entries")
+    };
+    let blocking = ReadOptions { index: known.meta.index, wait: Some(SECOND * 300), ..ReadOptions::default() };
+    let watches = [11, 14].map(|at| cluster.call_as(at, &token.id, list_keys(blocking.clone())));
+    cluster.run(SECOND);
+
+    cluster.cut_off_primary();
+    for watch in watches {
+        assert_eq!(cluster.wait_for_reply(watch), unreachable);
+    }
+    for at in [11, 14] {
+        for request in listings() {
+            assert_eq!(cluster.ask_as(at, &token.id, request.clone()), unreachable, "{request:?} at {at}");
+        }
+    }
+
+    cluster.heal();
+    cluster.wait_for("the reads succeed again", SECOND * 90, |cluster| {
+        listings().into_iter().all(|request| cluster.ask_as(14, &token.id, request).is_ok())
+    });
+}
+
+#[test]
+fn reads_succeed_if_the_down_policy_hides_nothing() {
+    for when_down in [DownPolicy::ExtendCache, DownPolicy::Allow] {
+        let (mut cluster, token) = with_token(7, |config| config.acl.when_down = when_down);
+        cluster.cut_off_primary();
+        for request in listings() {
+            let reply = cluster.ask_as(14, &token.id, request.clone());
+            assert!(reply.is_ok(), "{request:?} with {when_down:?}: {reply:?}");
+        }
+    }
 }

@@ -425,7 +425,7 @@ fn is_behind(sources: Sources<'_>, cached: Option<&Answer>, token: Option<&Arc<T
 fn answer_of(sources: Sources<'_>, question: &Question, token: Option<Arc<Token>>, meta: ReadMeta) -> Answer {
     let scope = authorize::scope(sources.config);
     let authority = match &token {
-        Some(token) => authority_of(token, scope),
+        Some(token) => authority_of(token, scope).and_then(|caller| authorize::unless_withheld(token, caller)),
         None if question.id == ANONYMOUS => Ok(Authority::limited(Arc::default(), scope.allows_by_default)),
         None => Err(Error::UnknownToken),
     };

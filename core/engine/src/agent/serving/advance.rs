@@ -316,9 +316,8 @@ impl Agent {
         if open.is_report {
             return Step::if_allowed(self.authorize_report(call), Step::Write);
         }
-        let authorization = self
-            .authorize(call)
-            .map(|result| result.and_then(|authority| authorize::unless_blinded(config, &call.request, authority)));
+        let unless_blinded = |authority| authorize::unless_blinded(config, &self.store, &call.request, authority);
+        let authorization = self.authorize(call).map(|result| result.and_then(unless_blinded));
         Step::if_allowed(authorization, if is_write { Step::Write } else { Step::Read })
     }
 

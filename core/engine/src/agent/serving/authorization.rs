@@ -67,7 +67,7 @@ impl Agent {
             }
             let authority = authorize::check(&self.cx.config, &self.store, &call.request, authority)?;
             self.services.check_access(&self.cx.config, &call.request, &authority)?;
-            Ok(authority)
+            authorize::unless_blinded(&self.cx.config, &self.store, &call.request, authority)
         }))
     }
 
@@ -151,7 +151,14 @@ impl Agent {
         {
             let token = caller_token(&self.cx.config, &open.call);
             let known = self.authority_of(token).or_else(|| self.calls.tokens.latest(token));
-            match known.or_else(|| open.proposed_with.as_deref().cloned().map(Ok)) {
+            let is_blind = |authority: &Authority| authorize::is_blind(&self.cx.config, authority);
+            let has_lost_token = matches!(&known, Some(Ok(authority)) if is_blind(authority));
+            let proposed_with = open.proposed_with.as_deref().cloned().map(Ok);
+            match known.filter(|_| !has_lost_token).or(proposed_with) {
+                // The reply to a settlement would look as if the transaction had found nothing.
+                None if has_lost_token && !outcome.results.is_empty() => {
+                    return Err(Error::DatacenterSilent(self.cx.config.acl.datacenter.clone().unwrap_or_default()));
+                }
                 Some(Ok(authority)) => authorize::redact_outcome(&authority, outcome),
                 // The token was deleted while the write was in flight.
                 Some(Err(_)) | None => outcome.results.clear(),

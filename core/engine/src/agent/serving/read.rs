@@ -192,7 +192,7 @@ impl Agent {
                 let chunk = self.storage.snapshots.serve_chunk(
                     &self.cx,
                     &self.store,
-                    || self.raft.snapshot_meta(),
+                    || (self.raft.snapshot_meta(), self.view.origin()),
                     (*id, *number),
                 );
                 let reply = chunk.map(|value| Response::SnapshotPiece(Read { meta, value }));
@@ -215,7 +215,8 @@ impl Agent {
         let token = queries::own_token(&self.store, &call.request);
         let token = token.unwrap_or_else(|| caller_token(&self.cx.config, call).to_owned());
         let Some(authority) = self.authority_of(&token) else { return self.ask_for_token(ticket, token) };
-        let authority = authority.and_then(|it| authorize::unless_blinded(&self.cx.config, &call.request, it));
+        let authority =
+            authority.and_then(|it| authorize::unless_blinded(&self.cx.config, &self.store, &call.request, it));
 
         let meta = ReadMeta { index: queries::index_of(&self.store), ..self.read_meta() };
         let reply = queries::execute(&self.cx.config, &self.store, &mut self.rng, call, meta, authority);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::agent::Agent;
 use crate::agent::action::{Action, InternalCall};
-use crate::api::acl::{self, Replication, RuleSet};
+use crate::api::acl::{self, Replication};
 use crate::api::{Error, Reply, Request, Response};
 use crate::state::authorize;
 
@@ -57,8 +57,7 @@ impl Agent {
     pub(super) fn check_replica(&self, secret: &str) -> Result<(), Error> {
         if self.has_stale_replica() && self.depends_on_replica(secret) {
             let caller = authorize::authority(&self.cx.config, &self.store, self.cx.now, Some(secret))?;
-            let missing = "current policies, because ACL replication to this datacenter is behind: run `lictor status`";
-            return Err(authorize::lacks(&caller, missing.to_owned()));
+            return Err(authorize::stale_replica_error(&caller));
         }
         Ok(())
     }
@@ -75,7 +74,7 @@ impl Agent {
             if self.has_stale_replica()
                 && let Some(details) = read.value.first_mut().and_then(|token| Arc::make_mut(token).details.as_mut())
             {
-                details.resolved = Some(vec![RuleSet::for_everything("deny")]);
+                details.resolved = Some(authorize::withheld_rules());
             }
         }
     }

@@ -10,18 +10,17 @@
 
 pub(crate) mod attribution;
 mod catalog;
-mod discovery;
 mod exec;
 mod filter;
 mod history;
 mod need;
 #[cfg(test)]
 mod need_tests;
+mod outage;
 mod txn;
 
 use std::sync::Arc;
 
-pub(crate) use discovery::unless_blinded;
 pub(crate) use exec::check_lock;
 pub(crate) use filter::{
     filter, filter_local, fingerprint, hash_reply, may_read_check, may_read_instance, may_read_target, redact_outcome,
@@ -29,6 +28,9 @@ pub(crate) use filter::{
 };
 pub(crate) use history::{check_rollback, read_history};
 pub(crate) use need::{Need, rule};
+pub(crate) use outage::{
+    is_blind, stale_replica_error, unless_blinded, unless_withheld, unresolved_error, withheld_rules,
+};
 pub(crate) use txn::{denied_ops, merge};
 
 use crate::api::acl::{self, Permission, Subject};

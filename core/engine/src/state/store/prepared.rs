@@ -300,6 +300,11 @@ impl Store {
         self.queries.changed()
     }
 
+    /// Returns all prepared queries.
+    pub(crate) fn prepared_queries(&self) -> impl Iterator<Item = &Arc<Query>> {
+        self.queries.iter()
+    }
+
     /// Answers a read of prepared queries, or returns `None` for any other request. A read of a missing query never
     /// blocks.
     pub(super) fn query_queries(&self, request: &Request) -> Option<QueryResult> {
