@@ -91,11 +91,18 @@ fn retry_while_busy(
     }
 }
 
-/// Stores an entry without normalizing its key. A key such as `a//b` cannot be expressed in a URL, so it is written
-/// with a transaction.
+/// Stores an entry without normalizing its key. A very long key, or one such as `a//b`, cannot be expressed in a URL,
+/// so it is written with a transaction.
 fn store(client: &Client, key: &str, flags: u64, value: &[u8]) -> Result<(), client::Error> {
     if normalized(key) == key {
-        return client.call(|api| api.kv().put(key, value).flags(flags)).map(drop);
+        match client.call(|api| async move { Ok(api.kv().put(key, value).flags(flags).await) })? {
+            // The client or the agent has refused the URL, so nothing was written.
+            Err(
+                lictor_client::Error::Invalid(_)
+                | lictor_client::Error::Status { status: StatusCode::URI_TOO_LONG, .. },
+            ) => {}
+            written => return Ok(written.map(drop)?),
+        }
     }
     // Use the untyped request, because it reports a rollback as an error that contains the agent's response.
     let request = client.api().request(Method::PUT, "txn").json(&[Op::set(key, value).flags(flags)]);

@@ -1,6 +1,7 @@
 //! `lictor snapshot`: saves the replicated state to a file and restores it.
 
 mod bootstrap;
+mod dry_run;
 mod inspect;
 mod keys;
 mod restore;
@@ -16,7 +17,7 @@ use clap::Subcommand;
 use lictor_archive as archive;
 use lictor_archive::consul::{self, LeftOut};
 use lictor_core::snapshot::{Decoder, Snapshot};
-use lictor_core::store::{Candidate, Store};
+use lictor_core::store::{Candidate, Provenance, Store};
 
 use crate::client::go_file_reason;
 use crate::error::CommandError;
@@ -81,10 +82,19 @@ fn open_seekable(name: &OsStr) -> Result<File, CommandError> {
     copy().map_err(|error| CommandError(format!("Error copying standard input to a temporary file: {error}")))
 }
 
+/// Reads and verifies the state in a snapshot file of either format, or in standard input for `-`.
+pub(crate) fn read_store(name: &OsStr) -> Result<Store, CommandError> {
+    let loaded = load(&open_seekable(name)?).map_err(|why| {
+        CommandError(format!("Error verifying snapshot {}: {why}. Use another copy of the backup.", name.display()))
+    })?;
+    Ok(loaded.store)
+}
+
 /// The content of a verified archive.
 struct Loaded {
     meta: archive::Meta,
     store: Store,
+    provenance: Provenance,
     /// The unsupported data of a Consul archive, or `None` for a Lictor archive.
     left_out: Option<LeftOut>,
 }
@@ -95,14 +105,16 @@ fn load(mut file: &File) -> Result<Loaded, archive::Error> {
     file.rewind().map_err(archive::Error::Io)?;
     if is_consul_archive {
         let (meta, store, left_out) = consul::load(BufReader::new(file), u64::MAX, &std::env::temp_dir())?;
-        return Ok(Loaded { meta, store, left_out: Some(left_out) });
+        let provenance = Provenance::default().with_rows_of(&store);
+        return Ok(Loaded { meta, store, provenance, left_out: Some(left_out) });
     }
 
     let mut candidate = Candidate::default();
     let feed = |chunk: &[u8]| candidate.feed(chunk).map_err(|error| error.to_string());
     let meta = archive::read(BufReader::new(file), u64::MAX, feed)?;
+    let provenance = candidate.provenance();
     let store = candidate.finish().map_err(archive::Error::State)?;
-    Ok(Loaded { meta, store, left_out: None })
+    Ok(Loaded { meta, store, provenance, left_out: None })
 }
 
 /// Decodes the state in a Lictor archive.

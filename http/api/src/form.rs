@@ -108,6 +108,14 @@ pub(crate) struct Form<'f> {
 }
 
 impl Form<'_> {
+    /// Returns where a listing continues: the header [`AFTER`](crate::types::AFTER), or else the parameter `name`.
+    pub(crate) fn continuation(&self, name: &str) -> Option<Bytes> {
+        match crate::headers::find(self.headers, &crate::types::AFTER) {
+            Some(marker) => Some(percent_encoding::percent_decode(marker.as_bytes()).collect()),
+            None => self.params.first(name).map(Bytes::copy_from_slice),
+        }
+    }
+
     /// Fails with status 405 if the matched route does not list the request's method.
     pub(crate) fn check_method(&self) -> Result<(), Refusal> {
         if self.route.has(self.method) {
@@ -122,6 +130,16 @@ impl Form<'_> {
         let body = self.raw_body()?;
         check_json_limits(&body)?;
         Ok(body)
+    }
+
+    /// Takes the body of a write that has no fields. Fails if the body has one, because the caller may have meant it as
+    /// a condition.
+    pub(crate) fn refuse_fields(&self) -> Result<(), Unparsed> {
+        let body = self.body()?;
+        if !body.trim_ascii().is_empty() {
+            decoded(&body, |_| ())?;
+        }
+        Ok(())
     }
 
     /// Takes the body. If the body has not been read yet, fails with `NeedsBody`. The caller then reads the body and
@@ -248,7 +266,7 @@ impl PartialEq for Shape {
     }
 }
 
-/// Decodes a JSON object from a body with Consul's lenient rules.
+/// Decodes a JSON object from a body. Fails if a field that `read` does not ask for has a value.
 pub(crate) fn decoded<T>(body: &Bytes, read: impl FnOnce(&fields::Fields<'_>) -> T) -> Result<T, Refusal> {
     parsed(body, |value| fields::object(value, read))
 }
@@ -259,7 +277,7 @@ pub(crate) fn parsed<T>(
     body: &Bytes,
     read: impl FnOnce(&serde_json::Value) -> Result<T, String>,
 ) -> Result<T, Refusal> {
-    let read = go_json::value(body).and_then(|value| read(&value));
+    let read = go_json::body(body).and_then(|value| read(&value));
     read.map_err(|why| Refusal::bad_request(format!("Request decode failed: {why}")))
 }
 

@@ -26,12 +26,13 @@
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
 //! | `endpoints` | the parsers and JSON encoders for each group of endpoints |
 //! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
+//! | `write_params` | the query parameters that a write accepts |
 //! | `cross_origin` | protection against cross-origin requests from web pages |
 //! | [`restrictions`] | blocked endpoints, and the addresses that may write |
 //! | `ui_path` | the paths below which the web UI is served |
 //! | `form`, [`params`], [`path`] | the parts of a request that are passed to the parsers |
 //! | [`kv_export`] | the format of `lictor kv export` |
-//! | [`definition`], `unsupported_fields`, `fields`, [`go_json`], `json_limits` | decoding of JSON bodies with Consul's lenient rules |
+//! | [`definition`], `unsupported_fields`, `fields`, [`go_json`], `json_limits` | decoding of JSON bodies with Consul's rules, and the check for unknown fields |
 //! | [`response`], `json_writer`, [`body_writer`] | status codes, headers and bodies |
 
 pub mod audit;
@@ -67,10 +68,12 @@ mod translate;
 pub mod types;
 mod ui_path;
 mod unsupported_fields;
+mod write_params;
 
 pub use change_stream::ChangeStream;
 pub use endpoints::acl::records::translate_rules;
 pub use endpoints::exec;
+pub use endpoints::kv::key_text;
 pub use form::{ApiCall, Parsed, Route, ServerTask, Unparsed, text};
 pub use json_limits::check_json_limits;
 pub use lictor_types::path;

@@ -9,8 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use http::header::{AUTHORIZATION, CONTENT_LENGTH};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, VARY};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use lictor_types::objects::AFTER;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,6 +20,9 @@ use crate::error::{Error, Result};
 use crate::race::race;
 use crate::transport::{Body, Transport};
 
+/// The length up to which a URL may grow through the marker of a page. An agent accepts 64 KiB, and other parameters may
+/// follow.
+const MAX_PAGE_URL_BYTES: usize = 60 << 10;
 /// The default request timeout. It is longer than the time that an agent waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The default size limit for a response that is read into memory.
@@ -189,7 +193,15 @@ impl Client {
     /// Creates a request to any endpoint. `path` is relative to `/v1/` and must not be percent-encoded.
     pub fn request(&self, method: Method, path: impl Into<String>) -> Request {
         let (path, timeout) = (path.into(), self.settings.timeout);
-        Request { client: self.clone(), method, path, params: Vec::new(), body: Bytes::new(), timeout }
+        Request {
+            client: self.clone(),
+            method,
+            path,
+            params: Vec::new(),
+            long_marker: None,
+            body: Bytes::new(),
+            timeout,
+        }
     }
 
     pub(crate) fn put(&self, path: impl Into<String>) -> Request {
@@ -212,6 +224,8 @@ pub struct Request {
     method: Method,
     path: String,
     params: Vec<(String, Bytes)>,
+    /// The percent-encoded start of a page, if it does not fit into the URL.
+    long_marker: Option<String>,
     body: Bytes,
     timeout: Option<Duration>,
 }
@@ -226,6 +240,15 @@ impl Request {
     pub(crate) fn param_bytes(mut self, name: &str, value: Bytes) -> Self {
         self.params.push((name.to_owned(), value));
         self
+    }
+
+    /// Adds the parameter with which a listing continues. A marker contains a key, so it may need a header instead.
+    pub(crate) fn continuation(self, name: &str, marker: Bytes) -> Self {
+        let encoded = percent_encode(&marker, QUERY).to_string();
+        if self.target().len() + encoded.len() <= MAX_PAGE_URL_BYTES {
+            return self.param_bytes(name, marker);
+        }
+        Self { long_marker: Some(encoded), ..self }
     }
 
     /// Adds a query parameter unless its value is empty.
@@ -306,7 +329,15 @@ impl Request {
     }
 
     async fn exchange(&self) -> Result<Response> {
-        self.read(self.open().await?).await
+        let response = self.read(self.open().await?).await?;
+        // An agent that ignores the marker returns the first page again.
+        if self.long_marker.is_some() && response.status == StatusCode::OK && !response.varies_by_marker() {
+            return Err(Error::Unsupported(
+                "the agent cannot continue a listing after a key that is too long for a URL: upgrade the agent"
+                    .to_owned(),
+            ));
+        }
+        Ok(response)
     }
 
     async fn read(&self, response: http::Response<Body>) -> Result<Response> {
@@ -337,7 +368,11 @@ impl Request {
 
     fn build<B>(&self, body: B) -> Result<http::Request<B>> {
         let target = self.target();
-        let request = http::Request::builder().method(&self.method).uri(&target).body(body);
+        let mut request = http::Request::builder().method(&self.method).uri(&target);
+        if let Some(marker) = &self.long_marker {
+            request = request.header(AFTER, marker);
+        }
+        let request = request.body(body);
         let mut request = request.map_err(|error| Error::Invalid(format!("invalid request to {target}: {error}")))?;
         let Settings { token, authorization, .. } = &*self.client.settings;
         for (name, value) in [(http::HeaderName::from_static("x-consul-token"), token), (AUTHORIZATION, authorization)]
@@ -375,6 +410,12 @@ impl Response {
 
     pub(crate) fn header<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
         self.headers.get(name)?.to_str().ok()?.parse().ok()
+    }
+
+    /// Returns whether the agent has read the request's [`AFTER`] header.
+    fn varies_by_marker(&self) -> bool {
+        let lists = self.headers.get_all(VARY).into_iter().filter_map(|names| names.to_str().ok());
+        lists.flat_map(|names| names.split(',')).any(|name| AFTER == name.trim())
     }
 
     /// Checks that the agent applied the query parameter `parameter`. Fails with [`Error::Unsupported`] if a 200 or 404

@@ -169,8 +169,9 @@ impl<T> Query<T> {
         Self { request: self.request.param(name, value), ..self }
     }
 
-    pub(crate) fn param_bytes(self, name: &str, value: bytes::Bytes) -> Self {
-        Self { request: self.request.param_bytes(name, value), ..self }
+    /// Adds the parameter with which a listing continues.
+    pub(crate) fn continuation(self, name: &str, marker: impl Into<bytes::Bytes>) -> Self {
+        Self { request: self.request.continuation(name, marker.into()), ..self }
     }
 
     pub(crate) fn changes(self, changes: Changes) -> Self {

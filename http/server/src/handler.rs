@@ -12,11 +12,12 @@ use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use hyper::body::Incoming;
+use lictor_api::types::AFTER;
 use lictor_api::{Api, ChangeStream, Head, Parsed, Peer, Question, Route, TokenExpansion, Unparsed};
 use lictor_core::api::{self, Call, Error};
 use tracing::warn;
 use warp::Filter;
-use warp::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT};
+use warp::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, VARY};
 use warp::http::request::Parts;
 use warp::http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 
@@ -181,6 +182,9 @@ impl Handler {
         self.log.write(logged, &response, served.duration);
         for (name, value) in &self.headers {
             response.headers_mut().insert(name, value.clone());
+        }
+        if arrival.head.headers.keys().any(|name| name == AFTER) {
+            response.headers_mut().append(VARY, AFTER.into());
         }
         arrival.client.set_streaming(response::is_live(&response));
         if arrival.client.is_draining() || self.shared.is_draining.load(Ordering::Relaxed) {

@@ -41,7 +41,6 @@ pub(crate) fn enable(form: Form<'_>) -> Parsing {
 
 /// Parses history settings from a request body. Absent fields get their defaults.
 fn settings(fields: &Fields<'_>) -> Settings {
-    fields.only(&[&["MaxVersions", "MaxAge", "MaxBytes"]]);
     let mut settings = Settings::default();
     if fields.has("MaxVersions") {
         settings.max_versions = fields.unsigned("MaxVersions").try_into().unwrap_or(u32::MAX);
@@ -56,6 +55,7 @@ fn settings(fields: &Fields<'_>) -> Settings {
 }
 
 pub(crate) fn disable(form: Form<'_>) -> Parsing {
+    form.refuse_fields()?;
     form.call(Request::Disable { prefix: Key::copy_from_slice(form.name) }, Shape::Json)
 }
 
@@ -74,17 +74,19 @@ pub(crate) fn diff(form: Form<'_>) -> Parsing {
 pub(crate) fn rollback(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let (to, cas) = (required_index(form, "to")?, index(form, "cas")?);
+    form.refuse_fields()?;
     form.call(Request::Rollback { scope: scope(form)?, to, cas }, Shape::Json)
 }
 
 /// Parses `DELETE /v1/history/kv/<key>`, which keeps the current values unless `?delete` is given.
 pub(crate) fn purge(form: Form<'_>) -> Parsing {
-    parse_purge(form, flag(form, "delete")?)
+    form.refuse_fields()?;
+    parse_purge(form, form.params.has("delete"))
 }
 
 /// Parses `DELETE /v1/kv/<key>?purge`.
 pub(crate) fn delete_and_purge(form: Form<'_>) -> Parsing {
-    parse_purge(form, flag(form, "purge")?)
+    parse_purge(form, true)
 }
 
 fn parse_purge(form: Form<'_>, delete: bool) -> Parsing {
@@ -98,7 +100,8 @@ pub(crate) fn read_at(form: Form<'_>) -> Parsing {
     if let Some(name) = ["keys", "ttl", "index"].into_iter().find(|name| params.has(name)) {
         return Err(Refusal::bad_request(format!("?at cannot be combined with ?{name}: remove one of them")).into());
     }
-    let shape = match (params.has("recurse"), params.has("limit") || params.has("after")) {
+    let after = form.continuation("after");
+    let shape = match (params.has("recurse"), params.has("limit") || after.is_some()) {
         (true, true) => Shape::Own(page_at),
         (false, true) => {
             return Err(Refusal::bad_request("?limit and ?after apply only to listings: add ?recurse").into());
@@ -106,31 +109,18 @@ pub(crate) fn read_at(form: Form<'_>) -> Parsing {
         (false, false) if params.has("raw") => Shape::Own(raw_at),
         _ => Shape::Json,
     };
-    let after = params.first("after").filter(|after| !after.is_empty());
-    let page = Page::new(after.map(|key| Cursor::new(Index(0), Key::copy_from_slice(key))), limit(form)?.unwrap_or(0));
+    let after = after.filter(|after| !after.is_empty());
+    let page = Page::new(after.map(|key| Cursor::new(Index(0), key)), limit(form)?.unwrap_or(0));
     let (index, read) = (required_index(form, "at")?, params.read_at_once()?);
     form.call(Request::At { scope: scope(form)?, index, page, read }, shape)
 }
 
 fn scope(form: Form<'_>) -> Result<Scope, Refusal> {
     let name = Key::copy_from_slice(form.name);
-    if flag(form, "recurse")? {
+    if form.params.has("recurse") {
         return Ok(Scope::Prefix(name));
     }
     kv::require_key(form).map(|()| Scope::Key(name))
-}
-
-/// Returns whether the query has the flag `name`. Fails if the flag has a value other than `1` or `true`. This keeps
-/// `?delete=false`, for example, from enabling deletion by accident.
-fn flag(form: Form<'_>, name: &str) -> Result<bool, Refusal> {
-    match form.params.first(name) {
-        Some(value) if !matches!(value, b"" | b"1") && !value.eq_ignore_ascii_case(b"true") => {
-            Err(Refusal::bad_request(format!(
-                "?{name} takes no value: write ?{name} alone to enable the option, or omit the parameter to disable it"
-            )))
-        }
-        value => Ok(value.is_some()),
-    }
 }
 
 fn index(form: Form<'_>, name: &str) -> Result<Option<Index>, Refusal> {
@@ -156,7 +146,8 @@ fn limit(form: Form<'_>) -> Result<Option<usize>, Refusal> {
 
 fn page(form: Form<'_>) -> Result<Page, Refusal> {
     let invalid = || Refusal::bad_request("?cursor is invalid: use the value of Next from the previous page");
-    let after = form.params.text("cursor").map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
+    let cursor = form.continuation("cursor").filter(|cursor| !cursor.is_empty());
+    let after = cursor.map(|cursor| parse_cursor(&text(&cursor)).ok_or_else(invalid)).transpose()?;
     Ok(Page::new(after, limit(form)?.unwrap_or(DEFAULT_LIMIT)))
 }
 
@@ -292,9 +283,6 @@ mod tests {
             ("PUT history/rollback/a?to=-1", "", "?to is missing or malformed"),
             ("GET kv/a?at=", "", "?at is missing or malformed"),
             ("GET kv/a?at=3&keys", "", "cannot be combined with ?keys"),
-            ("DELETE kv/a?purge=false", "", "?purge takes no value"),
-            ("DELETE history/kv/a?delete=0", "", "?delete takes no value"),
-            ("PUT history/rollback/a?to=3&recurse=false", "", "?recurse takes no value"),
             ("DELETE kv/a?purge&recurse&cas=1", "", "Conflicting flags"),
         ] {
             let (status, text) = parsed(request, body).unwrap_err();

@@ -34,10 +34,10 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     if form.params.has("at") {
         return super::history::read_at(form);
     }
-    if form.params.has("limit") || form.params.has("after") {
+    if form.params.has("limit") || form.continuation("after").is_some() {
         return read_page(form, read);
     }
-    if form.params.has("ttl") {
+    if form.params.is_enabled("ttl") {
         return read_with_ttl(form, read);
     }
 
@@ -70,7 +70,7 @@ fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
         return Err(Refusal::bad_request("?limit and ?after apply only to listings: add ?recurse or ?keys").into());
     };
     page.check().map_err(|error| Refusal::of(&error))?;
-    page.after = params.first("after").filter(|after| !after.is_empty()).map(Key::copy_from_slice);
+    page.after = form.continuation("after").filter(|after| !after.is_empty());
 
     let lists_root_keys = form.name.is_empty() && params.has("keys");
     let shape = if lists_root_keys { Shape::Own(root_keys) } else { Shape::Json };
@@ -128,9 +128,9 @@ pub(crate) fn put(form: Form<'_>) -> Parsing {
 /// Parses a request to delete an entry, or all entries with a prefix.
 pub(crate) fn delete(form: Form<'_>) -> Parsing {
     form.params.read_options()?;
-    if let Some(name) = ["limit", "after", "ttl"].into_iter().find(|name| form.params.has(name)) {
-        // Ignoring the parameter would delete more keys, or delete them sooner, than the caller intends.
-        let text = format!("?{name} does not apply to DELETE, so nothing was deleted: remove the parameter");
+    if form.continuation("after").is_some() {
+        // Ignoring the header would delete more keys than the caller intends.
+        let text = "X-Lictor-After does not apply to DELETE, so nothing was deleted: remove the header";
         return Err(Refusal::bad_request(text).into());
     }
     if form.params.has("purge") {
@@ -275,7 +275,8 @@ impl<'e> EntryJson<'e> {
 }
 
 /// Converts a key to text, because JSON has no byte strings. As in Go, each byte that is not valid UTF-8 becomes U+FFFD.
-pub(crate) fn key_text(key: &[u8]) -> Cow<'_, str> {
+#[must_use]
+pub fn key_text(key: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(key) {
         return Cow::Borrowed(text);
     }
@@ -339,7 +340,7 @@ mod tests {
             assert_eq!(ready(&format!("PUT kv/k?{query}")), expected);
         }
         assert_eq!(refused("PUT kv/k?release=s&cas=0"), (400, "Conflicting flags: cas=0&release=s".into()));
-        assert_eq!(refused("PUT kv/k?cas=").0, 500);
+        assert_eq!(refused("PUT kv/k?cas=").0, 400);
     }
 
     #[test]
@@ -350,9 +351,6 @@ mod tests {
         assert_eq!(ready("DELETE kv/k?recurse"), Request::DeleteTree { prefix: key });
         assert_eq!(ready("DELETE kv/?recurse"), Request::DeleteTree { prefix: Key::new() });
         assert_eq!(refused("DELETE kv/k?recurse&cas=1"), (400, "Conflicting flags: cas=1&recurse=".into()));
-        for query in ["recurse&limit=5", "recurse&after=k1", "ttl=1h"] {
-            assert_eq!(refused(&format!("DELETE kv/k?{query}")).0, 400, "{query}");
-        }
     }
 
     #[test]
@@ -367,8 +365,8 @@ mod tests {
     #[test]
     fn raw_applies_only_to_single_keys() {
         let is_raw = |query: &str| parsed(&format!("GET kv/k?{query}"), "").unwrap().shape != Shape::Json;
-        assert!(is_raw("raw") && is_raw("raw=no&pretty"));
-        assert!(!is_raw("raw&recurse") && !is_raw("raw&keys") && !is_raw(""));
+        assert!(is_raw("raw") && is_raw("raw=anything&pretty"));
+        assert!(!is_raw("raw&recurse") && !is_raw("raw&keys") && !is_raw("raw=false") && !is_raw(""));
     }
 
     fn entry(key: &'static [u8], value: &'static [u8]) -> Entry {

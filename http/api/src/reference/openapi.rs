@@ -125,7 +125,11 @@ fn parameters(source: &Source, route: &Route, operation: &Operation) -> Vec<Valu
             parameters.push(reference("parameters", &component_name(&field)));
         }
     }
-    for (name, applies) in [("Cache-Control", route.takes("cached")), ("Last-Event-ID", route.takes("heartbeat"))] {
+    let is_stream = route.takes("heartbeat");
+    let has_pages = route.takes("after") || route.takes("cursor") && !is_stream;
+    let headers =
+        [("Cache-Control", route.takes("cached")), ("X-Lictor-After", has_pages), ("Last-Event-ID", is_stream)];
+    for (name, applies) in headers {
         parameters.extend(applies.then(|| reference("parameters", name)));
     }
     parameters

@@ -87,7 +87,7 @@ impl Selection<'_> {
         let page = |left: usize| self.query("history/kv", json::<KeyHistory>).param("limit", left.min(MAX_PAGE_ITEMS));
         let mut all = page(limit).await?;
         while let Some(cursor) = all.next.as_ref().filter(|_| all.versions.len() < limit) {
-            let more = page(limit - all.versions.len()).param("cursor", cursor).await?;
+            let more = page(limit - all.versions.len()).continuation("cursor", cursor.clone()).await?;
             all.versions.extend(more.versions);
             (all.since, all.next) = (more.since, more.next);
         }
@@ -107,7 +107,7 @@ impl Selection<'_> {
                 response.headers.get(NEXT_AFTER).map(|marker| percent_decode(marker.as_bytes()).collect::<Bytes>());
             entries.extend(list_or_missing::<Entry>(response)?);
             let Some(after) = next else { return Ok(entries) };
-            page = query.clone().param_bytes("after", after);
+            page = query.clone().continuation("after", after);
         }
     }
 
@@ -117,7 +117,7 @@ impl Selection<'_> {
         let query = self.query("history/diff", json::<KeyDiff>).param("from", from);
         let mut all = to.into_iter().fold(query.clone(), |query, to| query.param("to", to)).await?;
         while let Some(cursor) = &all.next {
-            let more = query.clone().param("to", all.to).param("cursor", cursor).await?;
+            let more = query.clone().param("to", all.to).continuation("cursor", cursor.clone()).await?;
             all.differences.extend(more.differences);
             all.next = more.next;
         }

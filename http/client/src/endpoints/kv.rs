@@ -82,6 +82,8 @@ impl Kv<'_> {
     }
 
     /// Writes a key. Without [`Put::ttl`], the key does not expire, even if it had a TTL before.
+    ///
+    /// A write that leaves the value, the flags and the lock as they are keeps the modify index, and wakes no watch.
     pub fn put(self, key: &str, value: impl AsRef<[u8]>) -> Put {
         let request = self.0.put(format!("kv/{key}")).body(Bytes::copy_from_slice(value.as_ref()));
         Put { request, key: key.to_owned(), ttl: None }
@@ -92,7 +94,8 @@ impl Kv<'_> {
         Delete(self.0.request(Method::DELETE, format!("kv/{key}")))
     }
 
-    /// Deletes all keys that start with `prefix`. An empty prefix deletes every key.
+    /// Deletes all keys that start with `prefix`. An empty prefix deletes every key. Fails with status 413 if the keys
+    /// have history, and the history could not undo the deletion.
     pub async fn delete_tree(self, prefix: &str) -> Result<bool> {
         self.delete(prefix).0.param("recurse", "").decoded().await
     }
@@ -132,7 +135,7 @@ impl<T> Query<Page<T>> {
     /// Selects the page that starts after `name`, which is usually [`Page::next`]. `None` selects the first page.
     pub fn starting_after(self, name: Option<Bytes>) -> Self {
         match name {
-            Some(name) => self.param_bytes("after", name),
+            Some(name) => self.continuation("after", name),
             None => self,
         }
     }

@@ -12,6 +12,10 @@ use crate::declare::Omit;
 /// absent on the last page.
 pub const NEXT_AFTER: HeaderName = HeaderName::from_static("x-lictor-next-after");
 
+/// The request header that replaces the `?after` or `?cursor` of a listing, for a value that is too long for a URL. The
+/// value is percent-encoded. An agent that supports the header names it in the `Vary` header of its response.
+pub const AFTER: HeaderName = HeaderName::from_static("x-lictor-after");
+
 /// The response header that holds the store's index at the time the page was read.
 pub const STORE_INDEX: HeaderName = HeaderName::from_static("x-lictor-store-index");
 
