@@ -16,6 +16,8 @@ from tables import Route
 
 PLACEHOLDER = re.compile("<[^>]*>")
 SWITCH_VALUES = ("true", "", "false")
+# The parameters of other routes that a write gets. A write refuses `unknown` and most others, which unit tests check.
+FOREIGN_TO_WRITES = ("hash", "near", "pretty", "raw", "unknown", "wan")
 
 DNS_LABELS = {
     "<node>": ("ext1", "ext3", CLIENT, "absent"),
@@ -152,6 +154,8 @@ def common_names(route: Route) -> set[str]:
 def foreign_groups(route: Route, parameters: list[str]) -> list[tuple[str, ...]]:
     """Returns the parameters that the route should ignore: with a valid value, with none, and with `false`."""
     others = [name for name in parameters if name not in route.parameters and name not in COMMON]
+    if route.method != "GET" and route.template != "changes":
+        others = [name for name in others if name in FOREIGN_TO_WRITES]
     common = [COMMON[name] for name in sorted(COMMON.keys() - common_names(route) - {"consistent"})]
     return [
         (*(f"{name}={values_of(name)[0]}" for name in others), *(variations[0] for variations in common)),

@@ -27,27 +27,39 @@ pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDe
 /// Parses a service and its checks. The checks in `Checks` come first, followed by the one in `Check`.
 ///
 /// # Errors
-/// Fails if a value has the wrong type, a duration is invalid, or a check is not supported. The error names the key. An error about a
-/// duration also names the service.
+/// Fails if a value has the wrong type, a field is unknown, a duration is invalid, or a check is not supported. The error
+/// names the key. An error about a duration also names the service.
 pub fn service(value: &Value) -> Result<ServiceDefinition, String> {
     // Consul 0.7 generates the IDs and names of a service's checks, and ignores `ID`. Later releases accept `CheckID` and `Name`.
     let is_named = |fields: &Fields<'_>| fields.has("CheckID") || !fields.has("ID");
-    let check = |fields: &Fields<'_>| if is_named(fields) { named_check(fields) } else { unnamed_check(fields) };
-    service_with(value, 0, check).map_err(|why| named("service", value, &why, false))
+    let check = |fields: &Fields<'_>| {
+        fields.ignore(&["ID", "Name", "ServiceID", "Token"]);
+        if is_named(fields) { named_check(fields) } else { unnamed_check(fields) }
+    };
+    fields::object_with_paths(value, |fields| service_with(fields, 0, check))
+        .map_err(|why| named("service", value, &why, false))
 }
 
 /// Parses a service from a configuration file. In such a file, the service's checks may have an `id` and a `name`. If
 /// `one_of_many` is true, every error names the service.
 ///
 /// # Errors
-/// Fails in the same cases as [`service`].
+/// Fails in the same cases as [`service`], except for unknown fields.
 pub fn service_in_file(value: &Value, one_of_many: bool) -> Result<ServiceDefinition, String> {
     let described = |why: DecodeError| named("service", value, &why, one_of_many);
-    let mut service = service_with(value, 1, named_check).map_err(described)?;
+    let mut service = in_file(value, |fields| service_with(fields, 1, named_check)).map_err(described)?;
     if service.port == 0 {
-        service.port = fields::object_with_paths(value, default_port).unwrap_or_default();
+        service.port = in_file(value, default_port).unwrap_or_default();
     }
     Ok(service)
+}
+
+/// Decodes a definition in a configuration file. The agent checks the keys of its files itself.
+fn in_file<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> Result<T, DecodeError> {
+    fields::object_with_paths(value, |fields| {
+        fields.ignore_unknown();
+        read(fields)
+    })
 }
 
 /// Returns the default entry of a service's `Ports`, which Consul serves as `Port`. Returns 0 if there is none.
@@ -58,26 +70,26 @@ fn default_port(fields: &Fields<'_>) -> i64 {
 
 /// Parses a service. If a `Weights` object omits a weight, that weight defaults to `missing_weight`.
 fn service_with(
-    value: &Value,
+    fields: &Fields<'_>,
     missing_weight: i64,
     check_of_service: impl Fn(&Fields<'_>) -> CheckDefinition,
-) -> Result<ServiceDefinition, DecodeError> {
-    fields::object_with_paths(value, |fields| {
-        let checks = fields.objects("Checks", &check_of_service).into_iter();
-        let checks = checks.chain(fields.object("Check", &check_of_service));
-        ServiceDefinition {
-            checks: checks.collect(),
-            id: fields.text("ID"),
-            name: fields.text("Name"),
-            tags: tags(fields),
-            address: fields.text("Address"),
-            port: fields.number("Port"),
-            enable_tag_override: fields.flag("EnableTagOverride"),
-            meta: fields.pairs("Meta").unwrap_or_default(),
-            token: fields.text("Token"),
-            details: details(fields, missing_weight),
-        }
-    })
+) -> ServiceDefinition {
+    // `judge_service` rejects or reports these fields.
+    fields.ignore(&["Kind", "Connect", "Proxy", "Ports", "SocketPath", "Locality"]);
+    let checks = fields.objects("Checks", &check_of_service).into_iter();
+    let checks = checks.chain(fields.object("Check", &check_of_service));
+    ServiceDefinition {
+        checks: checks.collect(),
+        id: fields.text("ID"),
+        name: fields.text("Name"),
+        tags: tags(fields),
+        address: fields.text("Address"),
+        port: fields.number("Port"),
+        enable_tag_override: fields.flag("EnableTagOverride"),
+        meta: fields.pairs("Meta").unwrap_or_default(),
+        token: fields.text("Token"),
+        details: details(fields, missing_weight),
+    }
 }
 
 /// Formats a decoding error for a service or check definition. The message starts with the definition's ID or name, if
@@ -89,7 +101,7 @@ fn named(what: &str, value: &Value, why: &DecodeError, one_of_many: bool) -> Str
     if why.is_list() && !one_of_many {
         return why.to_string();
     }
-    let name = fields::object(value, |fields| {
+    let name = in_file(value, |fields| {
         let text = |key| if fields.is_text(key) { fields.text(key) } else { String::new() };
         ["ID", "CheckID", "Name"].into_iter().map(text).find(|name| !name.is_empty())
     });
@@ -104,20 +116,22 @@ fn named(what: &str, value: &Value, why: &DecodeError, one_of_many: bool) -> Str
 /// # Errors
 /// Fails in the same cases as [`service`].
 pub fn check(value: &Value) -> Result<CheckDefinition, String> {
-    check_in_file(value, false)
+    fields::object_with_paths(value, standalone_check).map_err(|why| named("check", value, &why, false))
 }
 
 /// Parses a check from a configuration file. If `one_of_many` is true, every error names the check.
 ///
 /// # Errors
-/// Fails in the same cases as [`service`].
+/// Fails in the same cases as [`service_in_file`].
 pub fn check_in_file(value: &Value, one_of_many: bool) -> Result<CheckDefinition, String> {
-    let read = fields::object_with_paths(value, |fields| CheckDefinition {
-        service_id: fields.text("ServiceID"),
-        token: fields.text("Token"),
-        ..named_check(fields)
-    });
-    read.map_err(|why| named("check", value, &why, one_of_many))
+    in_file(value, standalone_check).map_err(|why| named("check", value, &why, one_of_many))
+}
+
+/// Reads a check that is not part of a service's definition.
+fn standalone_check(fields: &Fields<'_>) -> CheckDefinition {
+    // The Go client's type has both `ID` and `CheckID`, and `ID` takes precedence.
+    fields.ignore(&["CheckID"]);
+    CheckDefinition { service_id: fields.text("ServiceID"), token: fields.text("Token"), ..named_check(fields) }
 }
 
 /// Reads a check, including its ID and name.
@@ -142,6 +156,8 @@ const UNSUPPORTED_KINDS: [&str; 1] = ["OSService"];
 
 /// Reads all fields of a check except its ID and name.
 fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
+    // `judge_check` reports the first two fields. The others apply only in some cases.
+    fields.ignore(&["ExposedPort", "Type", "ScriptArgs", "H2PingUseTLS"]);
     for kind in UNSUPPORTED_KINDS.into_iter().filter(|kind| !fields.text(kind).is_empty()) {
         fields.refuse(format!("{kind} checks are not supported in this release"));
     }

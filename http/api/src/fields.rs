@@ -1,6 +1,10 @@
-//! Decodes request bodies with Consul's lenient rules. Field names are case-insensitive and may contain underscores,
-//! unknown fields are ignored, and `null` counts as absent. Every value must have the right type. All errors are
-//! collected and reported together, in Consul's wording.
+//! Decodes request bodies with Consul's rules. Field names are case-insensitive and may contain underscores, and `null`
+//! counts as absent. Every value must have the right type. All type errors are collected and reported together, in
+//! Consul's wording.
+//!
+//! A parser defines the known fields of an object by asking for them. Any other field is an error, unless it is empty.
+
+mod unknown;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,7 +36,7 @@ pub(crate) fn object_with_paths<T>(value: &Value, read: impl FnOnce(&Fields<'_>)
         other => return Err(DecodeError::from(format!("'' expected a map, got '{}'", kind(other)))),
     };
     let errors = DecodeErrors::default();
-    let read = read(&Fields { map, path: String::new(), written: String::new(), errors: &errors });
+    let read = Fields::new(map, String::new(), String::new(), &errors).read(read);
     errors.into_result()?;
     Ok(read)
 }
@@ -47,8 +51,8 @@ pub(crate) fn objects<T>(value: &Value, read: impl Fn(&Fields<'_>) -> T) -> Resu
     for (at, value) in values.iter().enumerate() {
         let path = format!("[{at}]");
         match value {
-            Value::Object(map) => all.push(read(&Fields { map, written: path.clone(), path, errors: &errors })),
-            Value::Null => all.push(read(&Fields { map: &empty, written: path.clone(), path, errors: &errors })),
+            Value::Object(map) => all.push(Fields::new(map, path.clone(), path, &errors).read(&read)),
+            Value::Null => all.push(Fields::new(&empty, path.clone(), path, &errors).read(&read)),
             other => errors.add(format!("'{path}' expected a map, got '{}'", kind(other))),
         }
     }
@@ -89,12 +93,14 @@ impl fmt::Display for DecodeError {
 /// The errors collected while decoding.
 #[derive(Debug, Default)]
 struct DecodeErrors {
-    /// The first error about an invalid duration or an unknown field. This error suppresses all others. That matches
+    /// The first error about an invalid duration. This error suppresses all others. That matches
     /// Consul, which checks durations first and stops at the first invalid one.
     first: RefCell<Option<DecodeError>>,
     others: RefCell<Vec<String>>,
     /// The number of other errors, including those that are not listed.
     count: Cell<usize>,
+    /// The first error about an unknown field. All other errors suppress it, because they may stop a parser early.
+    unknown: RefCell<Option<String>>,
 }
 
 impl DecodeErrors {
@@ -111,7 +117,7 @@ impl DecodeErrors {
         }
         let mut errors = self.others.into_inner();
         if errors.is_empty() {
-            return Ok(());
+            return self.unknown.into_inner().map_or(Ok(()), |text| Err(text.into()));
         }
         errors.sort();
         Err(format!("{} error(s) decoding:\n\n* {}", self.count.get(), errors.join("\n* ")).into())
@@ -126,6 +132,25 @@ pub(crate) struct Fields<'v> {
     /// The path of this object, with the keys spelled as in the input.
     written: String,
     errors: &'v DecodeErrors,
+    /// The names that the parser has asked for, each followed by a space.
+    asked: RefCell<String>,
+    /// Whether this object and the objects in it may have unknown fields.
+    is_lenient: Cell<bool>,
+}
+
+impl<'v> Fields<'v> {
+    fn new(map: &'v Map<String, Value>, path: String, written: String, errors: &'v DecodeErrors) -> Self {
+        Self { map, path, written, errors, asked: RefCell::default(), is_lenient: Cell::new(false) }
+    }
+
+    /// Runs a parser on this object, and records an error if the parser would drop a field.
+    fn read<T>(self, read: impl FnOnce(&Fields<'_>) -> T) -> T {
+        let result = read(&self);
+        if !self.is_lenient.get() && self.errors.unknown.borrow().is_none() {
+            self.errors.unknown.replace(unknown::find(self.map, &self.asked.borrow(), &self.path));
+        }
+        result
+    }
 }
 
 impl Fields<'_> {
@@ -134,13 +159,14 @@ impl Fields<'_> {
         self.errors.add(reason);
     }
 
-    /// Records an error if the object has a field that is not in `known`. The error makes decoding of the whole body
-    /// fail. Names are compared case-insensitively.
-    pub(crate) fn only(&self, known: &[&[&str]]) {
-        let is_known = |key: &str| known.iter().copied().flatten().any(|name| name.eq_ignore_ascii_case(key));
-        if let Some(key) = self.map.keys().find(|key| !is_known(key)) {
-            self.errors.first.borrow_mut().get_or_insert_with(|| format!("json: unknown field {key:?}").into());
-        }
+    /// Accepts fields that have no effect. List only fields that clients send, and that cannot narrow the write.
+    pub(crate) fn ignore(&self, names: &[&str]) {
+        self.asked.borrow_mut().extend(names.iter().flat_map(|name| [*name, " "]));
+    }
+
+    /// Accepts unknown fields in this object, and in the nested objects that are read afterwards.
+    pub(crate) fn ignore_unknown(&self) {
+        self.is_lenient.set(true);
     }
 
     /// Returns whether a field is present and not `null`.
@@ -295,19 +321,12 @@ impl Fields<'_> {
 
     /// Returns a field's value, or `None` if the field is absent or `null`.
     pub(crate) fn value(&self, name: &str) -> Option<&Value> {
-        self.entry(name).map(|(_, value)| value).filter(|value| !value.is_null())
-    }
-
-    /// Returns a field's key and value. Prefers an exact match of the name, then a case-insensitive match, and then a
-    /// match that also ignores underscores.
-    fn entry(&self, name: &str) -> Option<(&String, &Value)> {
-        let in_any_case = || self.map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-        let underscored = || self.map.iter().find(|(key, _)| key.replace('_', "").eq_ignore_ascii_case(name));
-        self.map.get_key_value(name).or_else(in_any_case).or_else(underscored)
+        self.ignore(&[name]);
+        entry(self.map, name).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
     fn written_path_of(&self, name: &str) -> String {
-        let key = self.entry(name).map_or(name, |(key, _)| in_path(key));
+        let key = entry(self.map, name).map_or(name, |(key, _)| in_path(key));
         if self.written.is_empty() { key.to_owned() } else { format!("{}: {key}", self.written) }
     }
 
@@ -325,7 +344,8 @@ impl Fields<'_> {
             self.not_a_map(value, &path);
             return None;
         };
-        Some(read(&Fields { map, path, written, errors: self.errors }))
+        let is_lenient = self.is_lenient.clone();
+        Some(Fields { is_lenient, ..Fields::new(map, path, written, self.errors) }.read(read))
     }
 
     fn as_text(&self, value: &Value, wanted: &str, path: &str) -> String {
@@ -363,6 +383,20 @@ impl Fields<'_> {
     fn not_a_map(&self, value: &Value, path: &str) {
         self.errors.add(format!("'{path}' expected a map, got '{}'", kind(value)));
     }
+}
+
+/// Returns a field's key and value. Prefers an exact match of the name, then a case-insensitive match, and then a match
+/// that also ignores underscores.
+pub(crate) fn entry<'m>(map: &'m Map<String, Value>, name: &str) -> Option<(&'m String, &'m Value)> {
+    let in_any_case = || map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+    let underscored = || map.iter().find(|(key, _)| is_spelling_of(key, name));
+    map.get_key_value(name).or_else(in_any_case).or_else(underscored)
+}
+
+/// Returns whether `key` differs from a field's name only in case and underscores.
+fn is_spelling_of(key: &str, name: &str) -> bool {
+    let letters = key.bytes().filter(|byte| *byte != b'_');
+    letters.map(|byte| byte.to_ascii_lowercase()).eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
 }
 
 /// Returns the part of a key that a path shows.
@@ -407,11 +441,11 @@ mod tests {
     }
 
     #[test]
-    fn field_names_match_in_any_spelling_and_an_exact_match_wins() {
+    fn field_names_match_in_any_spelling() {
         let found = |value: Value| object(&value, |fields| fields.text("ServiceID")).unwrap();
-        assert_eq!(found(json!({"serviceid": "a", "ServiceID": "b"})), "b");
-        assert_eq!(found(json!({"service_id": "c", "SERVICEID": "a"})), "a");
-        assert_eq!(found(json!({"service_id": "c", "Service": "d"})), "c");
+        assert_eq!(found(json!({"serviceid": "", "ServiceID": "b"})), "b");
+        assert_eq!(found(json!({"service_id": "a", "SERVICEID": "a"})), "a");
+        assert_eq!(found(json!({"service_id": "c"})), "c");
         assert_eq!(found(json!({"ServiceID": null})), "");
         assert_eq!(found(Value::Null), "");
     }

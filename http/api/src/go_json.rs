@@ -4,6 +4,9 @@
 use lictor_core::hcl::{Level, TooDeep};
 use serde_json::{Map, Number, Value};
 
+/// The maximum length of a key in an error message.
+const SHOWN_KEY_BYTES: usize = 256;
+
 /// Parses a boolean as Go does.
 #[must_use]
 pub fn go_boolean(text: &str) -> Option<bool> {
@@ -15,7 +18,16 @@ pub fn go_boolean(text: &str) -> Option<bool> {
 /// # Errors
 /// Fails if `text` does not begin with a valid value. The error is Go's message, or `EOF` if `text` is empty or only whitespace.
 pub fn value(text: &[u8]) -> Result<Value, String> {
-    let mut reader = Reader { text, at: 0 };
+    read(Reader { text, at: 0, refuses_repeats: false })
+}
+
+/// Parses the body of a request like [`value`]. Also fails if an object repeats a key with another value, because
+/// dropping the earlier value could widen a write.
+pub(crate) fn body(text: &[u8]) -> Result<Value, String> {
+    read(Reader { text, at: 0, refuses_repeats: true })
+}
+
+fn read(mut reader: Reader<'_>) -> Result<Value, String> {
     if reader.peek().is_none() {
         return Err("EOF".to_owned());
     }
@@ -25,6 +37,7 @@ pub fn value(text: &[u8]) -> Result<Value, String> {
 struct Reader<'t> {
     text: &'t [u8],
     at: usize,
+    refuses_repeats: bool,
 }
 
 impl Reader<'_> {
@@ -78,7 +91,12 @@ impl Reader<'_> {
                 return Err(self.unexpected("after object key"));
             }
             self.at += 1;
-            map.insert(key, self.value(level)?);
+            let value = self.value(level)?;
+            if self.refuses_repeats && map.get(&key).is_some_and(|earlier| *earlier != value) {
+                let key = &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)];
+                return Err(format!("json: the field {key:?} has several values: give only one"));
+            }
+            map.insert(key, value);
             match self.peek() {
                 Some(b',') => self.at += 1,
                 Some(b'}') => break,

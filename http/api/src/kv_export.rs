@@ -6,10 +6,25 @@ use lictor_core::text_file;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::go_json;
+use crate::{fields, go_json};
 
 /// An example export with one entry, for error messages.
 const EXAMPLE: &str = r#"[{"key": "shop/name", "flags": 0, "value": "eA=="}]"#;
+
+/// The fields of an entry in an export, or in a response of `/v1/kv`.
+const ENTRY_FIELDS: [&str; 11] = [
+    "Key",
+    "Flags",
+    "Value",
+    "LockIndex",
+    "Session",
+    "CreateIndex",
+    "ModifyIndex",
+    "TTL",
+    "ExpiresAfter",
+    "Namespace",
+    "Partition",
+];
 
 /// An entry of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +83,10 @@ pub fn parse(data: &[u8]) -> Result<Vec<Exported>, String> {
 /// Parses an entry. Also accepts entries from a `/v1/kv` response, which have capitalized field names and `null` for an
 /// empty value.
 fn parse_entry(entry: Value) -> Result<Exported, String> {
+    if entry.is_object() {
+        // An entry with a misspelled `value` would empty its key.
+        fields::object(&entry, |fields| fields.ignore(&ENTRY_FIELDS))?;
+    }
     let Value::Object(fields) = entry else { return Err(format!("expected a JSON object, as in {EXAMPLE}")) };
     let given = fields.into_iter().filter(|(_, value)| !value.is_null());
     let fields = given.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
@@ -88,6 +107,11 @@ mod tests {
     }
 
     #[test]
+    fn misspelled_value_is_refused() {
+        assert!(parse(br#"[{"key": "a", "vaule": "MQ=="}]"#).unwrap_err().contains(r#"did you mean "Value"?"#));
+    }
+
+    #[test]
     fn prefix_is_a_folder() {
         let key = |prefix: &str, key: &str| Exported::new(key.to_owned(), 0, b"").key_below(prefix);
         assert_eq!([key("", "a/"), key("x", "a/"), key("x/", "/a")], ["a/", "x/a/", "x/a"]);
@@ -104,7 +128,7 @@ mod tests {
             (br#"{"key": "a"}"#, "must be a JSON array"),
             (b"null", "must be a JSON array"),
             (br#"[{"key": "a"}, "b"]"#, "entry 2: expected a JSON object, as in"),
-            (br#"[{"kee": "a"}]"#, "entry 1: missing field `key`"),
+            (br#"[{"value": "MQ=="}]"#, "entry 1: missing field `key`"),
         ] {
             let error = parse(data).unwrap_err();
             assert!(error.contains(why), "{error}");

@@ -8,42 +8,88 @@ use lictor_core::api::{Call, Consistency, ReadOptions, Request};
 use lictor_core::id::Index;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-use crate::go_json::go_boolean;
 use crate::path::hex;
 use crate::response::{Layout, Refusal};
 use lictor_core::duration;
+
+/// The parameters that are either on or off. A flag is on if it is present, unless its value is false.
+pub(crate) const FLAGS: [&str; 19] = [
+    "all-tags",
+    "cached",
+    "consistent",
+    "delete",
+    "dry-run",
+    "expanded",
+    "force",
+    "global",
+    "keys",
+    "logjson",
+    "passing",
+    "pretty",
+    "prune",
+    "purge",
+    "raw",
+    "recurse",
+    "replace-existing-checks",
+    "stale",
+    "wan",
+];
+
+/// The maximum length of a name or value in an error message.
+const SHOWN_BYTES: usize = 64;
 
 /// A parameter's name and value.
 type Pair<'q> = (Cow<'q, [u8]>, Cow<'q, [u8]>);
 
 /// The decoded parameters of a query string, in order. If a parameter occurs twice, the first value is used. A pair
-/// with a malformed escape is skipped, as in Go.
+/// with a malformed escape is skipped, and [`check_encoding`](Self::check_encoding) reports it.
 #[derive(Debug, Default)]
 pub struct Params<'q> {
     pairs: Vec<Pair<'q>>,
+    /// The undecoded name of the first pair with a malformed escape.
+    malformed: Option<&'q str>,
 }
 
 impl<'q> Params<'q> {
     /// Parses a query string.
     pub fn parse(query: &'q str) -> Self {
         if query.is_empty() {
-            return Self { pairs: Vec::new() };
+            return Self::default();
         }
+        let mut malformed = None;
         let pairs = query.split('&').filter(|pair| !pair.is_empty()).filter_map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Some((decode(name)?, decode(value)?))
+            let decoded = decode(name).zip(decode(value));
+            if decoded.is_none() {
+                malformed.get_or_insert(name);
+            }
+            decoded
         });
-        Self { pairs: pairs.collect() }
+        let pairs = pairs.collect();
+        Self { pairs, malformed }
     }
 
-    /// Returns whether the parameter is present, regardless of its value: `?pretty=false` also enables pretty output.
+    /// Fails if a parameter has a malformed escape. Skipping it could drop a condition, a datacenter or a token.
+    #[inline]
+    pub(crate) fn check_encoding(&self) -> Result<(), Refusal> {
+        let Some(name) = self.malformed else { return Ok(()) };
+        let name = shown(name.as_bytes());
+        Err(Refusal::bad_request(format!("the parameter {name:?} has invalid percent-encoding: write % as %25")))
+    }
+
+    /// Returns whether the parameter is present. A flag with a false value, such as `?pretty=false`, counts as absent.
     pub fn has(&self, name: &str) -> bool {
-        self.first(name).is_some()
+        self.first(name).is_some_and(|value| flag_value(value) != Some(false) || !FLAGS.contains(&name))
     }
 
     /// Returns whether the parameter is present, and its value is not false.
     pub(crate) fn is_enabled(&self, name: &str) -> bool {
-        self.first(name).is_some_and(|value| go_boolean(&String::from_utf8_lossy(value)) != Some(false))
+        self.first(name).is_some_and(|value| flag_value(value) != Some(false))
+    }
+
+    /// Returns all names and values, in order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.pairs.iter().map(|(name, value)| (&**name, &**value))
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
@@ -154,6 +200,21 @@ impl<'q> Params<'q> {
     }
 }
 
+/// Parses the value of a flag, which is true if it is empty. Returns `None` if the value is neither true nor false.
+pub(crate) fn flag_value(value: &[u8]) -> Option<bool> {
+    let is_any = |words: &[&str]| words.iter().any(|word| value.eq_ignore_ascii_case(word.as_bytes()));
+    if is_any(&["", "1", "t", "true", "y", "yes", "on"]) {
+        Some(true)
+    } else {
+        is_any(&["0", "f", "false", "n", "no", "off"]).then_some(false)
+    }
+}
+
+/// Returns the part of a name or value that an error message shows.
+pub(crate) fn shown(text: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES)])
+}
+
 /// The reason why a string is not a valid unsigned 64-bit number.
 enum NotANumber {
     Syntax,
@@ -170,7 +231,7 @@ fn digits(text: &[u8]) -> Result<u64, NotANumber> {
         .ok_or(NotANumber::Range)
 }
 
-/// Parses a number. Fails with status 500 and the message of Go's parser, as Consul does.
+/// Parses a number. Fails with the message of Go's parser, as Consul does.
 fn parse_number(text: &[u8]) -> Result<u64, Refusal> {
     digits(text).map_err(|why| {
         let why = match why {
@@ -178,7 +239,7 @@ fn parse_number(text: &[u8]) -> Result<u64, Refusal> {
             NotANumber::Range => "value out of range",
         };
         let text = String::from_utf8_lossy(text);
-        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, format!("strconv.ParseUint: parsing {text:?}: {why}"))
+        Refusal::bad_request(format!("strconv.ParseUint: parsing {text:?}: {why}"))
     })
 }
 
@@ -234,10 +295,10 @@ mod tests {
     }
 
     #[test]
-    fn consistency_flags_ignore_their_value() {
+    fn consistency_flags_select_one_mode() {
         let mode = |query: &str| Params::parse(query).read_options().unwrap().consistency;
         assert_eq!(mode(""), Consistency::Default);
-        assert_eq!(mode("stale=false"), Consistency::Stale);
+        assert_eq!(mode("stale&consistent=false"), Consistency::Stale);
         assert_eq!(mode("consistent"), Consistency::Consistent);
         let both = refusal(Params::parse("stale&consistent").read_options());
         assert_eq!(both, (400, "Cannot specify ?stale with ?consistent, conflicting semantics.".into()));
@@ -277,7 +338,7 @@ mod tests {
         ];
         for (text, why) in cases {
             let query = format!("flags={text}");
-            assert_eq!(refusal(number(&query)), (500, format!("strconv.ParseUint: {why}")), "{text}");
+            assert_eq!(refusal(number(&query)), (400, format!("strconv.ParseUint: {why}")), "{text}");
         }
     }
 

@@ -23,7 +23,7 @@ use crate::response::{self, HttpResponse, Refusal, RefusedBrowser};
 use crate::restrictions::BLOCKED;
 use crate::routes::{self, Found};
 use crate::ui_path::UiPath;
-use crate::{path, read_params};
+use crate::{path, read_params, write_params};
 
 /// The header that carries an ACL token.
 static TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
@@ -262,15 +262,19 @@ impl Api {
     ///
     /// # Errors
     ///
-    /// Fails if no route matches, if the request names a namespace, or if the request comes from a link on another
-    /// site. The error is the response to send.
+    /// Fails if no route matches, if the request names a namespace, if a write has an unknown or malformed parameter, or
+    /// if the request comes from a link on another site. The error is the response to send.
     #[inline]
     pub fn route<'r>(&self, head: &'r Head, path: &'r [u8]) -> Result<Routed<'r>, Box<HttpResponse>> {
         let response = match routes::find(&head.method, path) {
             _ if head.sender == Sender::Link => return Err(refuse_browser(head, CROSS_ORIGIN)),
             Found::Route(route, name) => {
                 let params = Params::parse(head.query());
-                match mesh::check_scope(route, &params, &head.headers) {
+                let checked = params
+                    .check_encoding()
+                    .and_then(|()| mesh::check_scope(route, &params, &head.headers))
+                    .and_then(|()| write_params::check(route, &params));
+                match checked {
                     Ok(()) => return Ok(Routed { head, route, name, params }),
                     Err(refusal) => refusal.into_response(),
                 }
@@ -412,3 +416,5 @@ fn forbidden(why: &'static str) -> Refusal {
 mod blocked_tests;
 #[cfg(test)]
 mod parameter_tests;
+#[cfg(test)]
+mod write_tests;

@@ -1,10 +1,7 @@
 //! Rejects requests that set an unsupported Consul field.
 //!
-//! Lictor does not store these fields, and silently dropping one would change the object's meaning. Two kinds of fields
-//! are ignored instead of rejected:
-//!
-//! - Fields that have their zero value, because clients send many of them.
-//! - Fields that Consul does not know either.
+//! Lictor does not store these fields, and silently dropping one would change the object's meaning. A field that has its
+//! zero value is ignored, because clients send many of them.
 
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
 use serde_json::Value;
@@ -86,7 +83,7 @@ mod tests {
         assert!(check(json!({ "Definition": { "UDP": "h:1" } })).unwrap_err().contains("UDP"));
         let zero = json!({
             "Kind": "", "Proxy": { "MeshGateway": {}, "Expose": {}, "Mode": "" }, "Connect": {}, "SocketPath": null,
-            "Namespace": "default", "Unknown": 1,
+            "Namespace": "default",
         });
         assert_eq!(service(zero), Ok(()));
         assert_eq!(check(json!({ "Definition": { "UDP": "", "ScriptArgs": null, "TCPUseTLS": false } })), Ok(()));

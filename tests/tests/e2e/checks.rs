@@ -253,7 +253,7 @@ fn check_options_survive_a_crash_and_the_reason_is_synced_immediately() {
     let refused = json!({"Name": "web", "Check": {"HTTP": url, "Intervall": "1s"}}).to_string();
     let agent = start_single_server(directory.path(), &[]);
     let answer = agent.ask("PUT", "/v1/agent/service/register", refused.as_bytes());
-    assert!(answer.status == 400 && answer.text().contains("did you mean interval?"), "{answer:?}");
+    assert!(answer.status == 400 && answer.text().contains(r#"did you mean "Interval"?"#), "{answer:?}");
     for (id, keeps) in [("followed", false), ("kept", true)] {
         register(&agent, "check", &json!({"Name": id, "HTTP": url, "Interval": "1s", "DisableRedirects": keeps}));
     }

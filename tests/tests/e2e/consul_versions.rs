@@ -52,9 +52,9 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "An unknown field in a request body",
-        lictor: "Ignores the field, and logs it once.",
-        other: "1.10 returns status 400.", source: Source::OldClients,
-        request: r#"PUT /v1/agent/service/register?token=root {"Name": "db", "Colour": "red"}"#, answer: (200, ""),
+        lictor: "Returns status 400, unless the value is empty.",
+        other: "0.7.2 ignores the field.", source: Source::Today,
+        request: r#"PUT /v1/agent/service/register?token=root {"Name": "db", "Colour": "red"}"#, answer: (400, "Colour"),
     },
     Row {
         subject: "`agent/force-leave` for an unknown node",

@@ -57,10 +57,10 @@ fn an_invalid_ttl_is_refused_and_writes_nothing() {
         let (status, _, errors) = run(&agent, &["kv", "put", &format!("-ttl={ttl}"), "k", "x"]);
         assert!(status != 0 && errors.contains("ttl"), "{ttl}: {errors}");
     }
-    for (path, ttl) in [("/v1/txn?ttl=1h", ""), ("/v1/txn", "1h")] {
+    for (path, ttl, why) in [("/v1/txn?ttl=1h", "", "has no parameter"), ("/v1/txn", "1h", "cannot set the TTL")] {
         let ops = json!([{ "KV": { "Verb": "set", "Key": "k", "TTL": ttl } }]).to_string();
         let answer = agent.ask("PUT", path, ops.as_bytes());
-        assert!(answer.status == 400 && answer.text().contains("cannot set the TTL"), "{path}: {answer:?}");
+        assert!(answer.status == 400 && answer.text().contains(why), "{path}: {answer:?}");
     }
     assert_eq!(agent.get("/v1/kv/k").status, 404);
     assert_eq!(agent.get("/v1/kv/k?ttl&raw").status, 400);

@@ -19,6 +19,9 @@ use crate::response::{self, Refusal};
 use crate::types::{CatalogServiceJson, NodeJson, NodeServicesJson, ServiceJson, ServicesByIdJson};
 use crate::unsupported_fields;
 
+/// The fields of Consul's request type that carry a token. Clients also send the token as a header or parameter.
+const TOKEN_FIELDS: [&str; 2] = ["WriteRequest", "Token"];
+
 /// Parses the registration of a node, with an optional service and checks.
 pub(crate) fn register(form: Form<'_>) -> Parsing {
     let (datacenter, keeps_node, registration) = decoded(&form.body()?, |fields| {
@@ -110,6 +113,8 @@ pub(crate) fn filter(params: &Params<'_>) -> Filter {
 
 fn registration(fields: &Fields<'_>) -> Registration {
     unsupported_fields::refuse_scope(fields);
+    fields.ignore(&TOKEN_FIELDS);
+    fields.ignore(&["Locality", "CreateIndex", "ModifyIndex"]);
     Registration {
         node: Node {
             id: fields.text("ID"),
@@ -127,6 +132,15 @@ fn registration(fields: &Fields<'_>) -> Registration {
 /// Parses a service, without its node, from JSON fields.
 pub(crate) fn service(fields: &Fields<'_>) -> Service {
     unsupported_fields::refuse_service(fields);
+    // Clients write back these fields of a service that they have read.
+    fields.ignore(&[
+        "Datacenter",
+        "Locality",
+        "ContentHash",
+        "LocallyRegisteredAsSidecar",
+        "CreateIndex",
+        "ModifyIndex",
+    ]);
     Service {
         id: fields.text("ID"),
         name: fields.text("Service"),
@@ -147,6 +161,8 @@ pub(crate) fn service(fields: &Fields<'_>) -> Service {
 /// Parses a check from JSON fields.
 pub(crate) fn check(fields: &Fields<'_>) -> Check {
     unsupported_fields::refuse_scope(fields);
+    // Clients write back these fields of a check that they have read.
+    fields.ignore(&["ServiceTags", "ExposedPort", "Interval", "Timeout", "CreateIndex", "ModifyIndex"]);
     Check {
         node: fields.text("Node"),
         id: fields.check_id("CheckID"),
@@ -164,6 +180,8 @@ pub(crate) fn check(fields: &Fields<'_>) -> Check {
 
 fn definition(fields: &Fields<'_>) -> Box<HealthCheckDefinition> {
     unsupported_fields::refuse_definition(fields);
+    // Consul accepts any field here, and clients rely on that. The definition only informs external monitors.
+    fields.ignore_unknown();
     Box::new(HealthCheckDefinition {
         grpc: fields.text("GRPC"),
         grpc_use_tls: fields.flag("GRPCUseTLS"),
@@ -182,6 +200,8 @@ fn definition(fields: &Fields<'_>) -> Box<HealthCheckDefinition> {
 
 fn deregistration(fields: &Fields<'_>) -> Deregistration {
     unsupported_fields::refuse_scope(fields);
+    fields.ignore(&TOKEN_FIELDS);
+    fields.ignore(&["Address"]);
     Deregistration {
         node: fields.text("Node"),
         service_id: fields.text("ServiceID"),

@@ -33,13 +33,10 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let (node, segment, coordinate) = decoded(&form.body()?, |fields| {
         let coordinate = fields.object("Coord", |fields| {
-            let vector = fields.any::<Vec<f64>>("Vec").try_into().ok()?;
-            Some(Coordinate {
-                vector,
-                error: fields.any("Error"),
-                adjustment: fields.any("Adjustment"),
-                height: fields.any("Height"),
-            })
+            let error = fields.any("Error");
+            let adjustment = fields.any("Adjustment");
+            let height = fields.any("Height");
+            Some(Coordinate { vector: fields.any::<Vec<f64>>("Vec").try_into().ok()?, error, adjustment, height })
         });
         (fields.text("Node"), fields.text("Segment"), coordinate.flatten())
     })?;

@@ -1,12 +1,11 @@
 //! `/v1/operator/keyring`: the gossip encryption keys.
 
+use bytes::Bytes;
 use http::{Method, StatusCode};
 use lictor_core::api::keyring::{Request, Ring};
 use lictor_core::api::{Error, Response};
-use serde_json::Value;
 
-use crate::endpoints::operator::decoded;
-use crate::form::{Form, Parsing, Shape};
+use crate::form::{Form, Parsing, Shape, decoded};
 use crate::go_json::go_boolean;
 use crate::response::{self, Refusal};
 use crate::types::KeyringJson;
@@ -56,17 +55,11 @@ const LOCAL_LIST: Shape = Shape::Own(|reply, target| match reply {
 
 /// Returns the keyring request that corresponds to an HTTP method. The caller must already have validated the method.
 /// Every method except GET takes a key in the body.
-fn request(method: &Method, body: &[u8]) -> Result<Request, Refusal> {
+fn request(method: &Method, body: &Bytes) -> Result<Request, Refusal> {
     if *method == Method::GET {
         return Ok(Request::List);
     }
-    let refuse = |why: String| Refusal::new(StatusCode::BAD_REQUEST, format!("Request decode failed: {why}"));
-    let fields = decoded(body).map_err(refuse)?;
-    let key = match fields.iter().find(|(name, _)| name.eq_ignore_ascii_case("key")) {
-        None | Some((_, Value::Null)) => String::new(),
-        Some((_, Value::String(key))) => key.clone(),
-        Some(_) => return Err(refuse("Key must be a string".to_owned())),
-    };
+    let key = decoded(body, |fields| fields.text("Key"))?;
     Ok(match *method {
         Method::POST => Request::Install(key),
         Method::PUT => Request::Use(key),
@@ -123,14 +116,17 @@ mod tests {
     fn method_selects_the_operation_and_body_holds_the_key() {
         let key = "3lg9DxVfKNzI8O+IQ5Ek+Q==";
         let body = format!(r#"{{"Key": "{key}"}}"#);
-        let read = |method| request(&method, body.as_bytes()).map_err(|refusal| refusal.text.into_owned());
+        let read = |method| request(&method, &body.clone().into()).map_err(|refusal| refusal.text.into_owned());
         assert_eq!(read(Method::GET), Ok(Request::List));
         assert_eq!(read(Method::POST), Ok(Request::Install(key.to_owned())));
         assert_eq!(read(Method::PUT), Ok(Request::Use(key.to_owned())));
         assert_eq!(read(Method::DELETE), Ok(Request::Remove(key.to_owned())));
-        assert_eq!(request(&Method::PUT, b"{}").map_err(|refusal| refusal.status), Ok(Request::Use(String::new())));
+        assert_eq!(
+            request(&Method::PUT, &"{}".into()).map_err(|refusal| refusal.status),
+            Ok(Request::Use(String::new()))
+        );
         for wrong in ["", "x", "{", r#"{"Key": 7}"#] {
-            let refusal = request(&Method::PUT, wrong.as_bytes()).unwrap_err();
+            let refusal = request(&Method::PUT, &wrong.into()).unwrap_err();
             assert!(refusal.status == 400 && refusal.text.starts_with("Request decode failed: "), "{wrong}");
         }
     }

@@ -13,6 +13,7 @@ use crate::form::{Form, Parsing, Shape};
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::{AutopilotJson, ClusterHealthJson, RaftConfigurationJson, RaftServerJson, ServerHealthJson};
+use crate::{fields, go_json};
 use lictor_core::api::load::{Caller, Cost};
 use lictor_core::api::storage::{MAX_PARTS, Part, Quota, Sizes};
 use lictor_core::api::{Read, Response, kv, refined};
@@ -22,6 +23,18 @@ use lictor_core::duration;
 const RAFT_PROTOCOL: &str = "3";
 /// The name shown for a server whose node is unknown.
 const UNKNOWN: &str = "(unknown)";
+
+/// The fields of the autopilot settings.
+const AUTOPILOT_FIELDS: [&str; 8] = [
+    "CleanupDeadServers",
+    "LastContactThreshold",
+    "MaxTrailingLogs",
+    "ServerStabilizationTime",
+    "MinQuorum",
+    "RedundancyZoneTag",
+    "UpgradeVersionTag",
+    "DisableUpgradeMigration",
+];
 
 /// Parses a request for the servers that take part in raft.
 pub(crate) fn raft_configuration(form: Form<'_>) -> Parsing {
@@ -210,9 +223,13 @@ fn server_id(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
 /// case-insensitive.
 fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
     let refuse = |why: String| Refusal::new(StatusCode::BAD_REQUEST, format!("Error parsing autopilot config: {why}"));
-    let fields: Map<String, Value> = decoded(body).map_err(refuse)?;
+    let body = go_json::body(body).map_err(refuse)?;
+    let given = fields::object(&body, |fields| {
+        fields.ignore(&["CreateIndex", "ModifyIndex"]);
+        AUTOPILOT_FIELDS.map(|name| Some((name, fields.value(name)?.clone())))
+    });
     let mut settings = Autopilot::default();
-    for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
+    for (name, value) in given.map_err(refuse)?.iter().flatten() {
         let invalid = |what: &str| refuse(format!("invalid value {value}: {name} must be {what}"));
         match &*name.to_ascii_lowercase() {
             "cleanupdeadservers" => {
@@ -255,14 +272,6 @@ fn parse_duration(value: &Value) -> Option<Duration> {
         other => other.as_u64()?,
     };
     Some(Duration::from_nanos(nanos))
-}
-
-/// Decodes a JSON object, or returns a message that says why the body is invalid.
-pub(crate) fn decoded(body: &[u8]) -> Result<Map<String, Value>, String> {
-    if body.trim_ascii().is_empty() {
-        return Err("EOF".to_owned());
-    }
-    serde_json::from_slice(body).map_err(|error| error.to_string())
 }
 
 impl<'c> From<&'c RaftConfiguration> for RaftConfigurationJson<'c> {
@@ -410,7 +419,7 @@ mod tests {
         let read = |body: &str| settings(body.as_bytes());
         assert_eq!(read("{}").unwrap(), Autopilot::default());
         let all = r#"{"CleanupDeadServers": false, "LastContactThreshold": "1.5s", "maxtrailinglogs": 7,
-            "ServerStabilizationTime": 20000000000, "RedundancyZoneTag": "", "CreateIndex": 4, "Other": [1]}"#;
+            "ServerStabilizationTime": 20000000000, "RedundancyZoneTag": "", "CreateIndex": 4, "Other": []}"#;
         let expected = Autopilot {
             cleanup_dead_servers: false,
             last_contact_threshold: Duration::from_millis(1500),
@@ -425,8 +434,7 @@ mod tests {
             (r#"{"RedundancyZoneTag": "zone"}"#, "RedundancyZoneTag must be empty"),
             (r#"{"DisableUpgradeMigration": true}"#, "DisableUpgradeMigration must be false"),
             ("{", "EOF"),
-            ("[]", "invalid type"),
-            ("{} x", "trailing characters"),
+            ("[]", "expected a map"),
             (r#"{"LastContactThreshold": "200"}"#, "LastContactThreshold must be a duration such as \"200ms\""),
             (r#"{"LastContactThreshold": "-1s"}"#, "invalid value \"-1s\""),
             (r#"{"ServerStabilizationTime": -1}"#, "invalid value -1"),

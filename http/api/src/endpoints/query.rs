@@ -84,6 +84,8 @@ fn limit(params: &Params<'_>) -> Result<usize, Refusal> {
 }
 
 fn query(fields: &Fields<'_>) -> Query {
+    // Clients write back a query that they have read. The Node library sends `Near` here instead of in `Service`.
+    fields.ignore(&["ID", "CreateIndex", "ModifyIndex", "Near"]);
     Query {
         name: fields.text("Name"),
         session: fields.text("Session"),

@@ -58,6 +58,7 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
         return Ok(NewSession::default());
     }
     let (new_session, ttl) = decoded(body, |fields| {
+        fields.ignore(&["ID", "Datacenter", "CreateIndex", "ModifyIndex"]);
         let (checks, check_lists) = checks(fields);
         let new_session = NewSession {
             name: fields.text("Name"),

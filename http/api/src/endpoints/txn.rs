@@ -10,6 +10,7 @@ use lictor_core::api::catalog::{Check, Node, Service};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, KvOp, Op, OpError, OpResult, Outcome, Record, Request, Verb};
 use lictor_core::config::Limits;
 use lictor_core::id::Index;
+use lictor_core::registrations::validation::is_set;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
@@ -32,12 +33,9 @@ const NOT_A_LIST: &str =
 /// Parses a transaction.
 pub(crate) fn apply(form: Form<'_>) -> Parsing {
     form.check_method()?;
-    if form.params.has("ttl") {
-        return Err(Refusal::bad_request(NO_TTL).into());
-    }
     let body = form.body.take().ok_or(Unparsed::NeedsTransaction)?;
     check_json_limits(&body).map_err(|refusal| too_many_ops(&body).unwrap_or(refusal))?;
-    let ops = go_json::value(&body).and_then(|value| ops(&value));
+    let ops = go_json::body(&body).and_then(|value| ops(&value));
     let ops = ops.map_err(|why| Refusal::bad_request(format!("Failed to parse body: {why}")))?;
     let mut request = Request { ops, read: Default::default() };
     if request.is_read_only() {
@@ -60,29 +58,29 @@ fn ops(body: &Value) -> Result<Vec<Op>, String> {
     let values = raw.iter().map(value_of).collect::<Result<Vec<Bytes>, String>>()?;
     let decoded = fields::objects(body, op)?;
     let mut ops = Vec::with_capacity(raw.len());
-    for ((op, value), raw) in decoded.into_iter().zip(values).zip(raw) {
-        match op {
-            Some(Op::Kv(op)) => ops.push(Op::Kv(KvOp { value, ..op })),
-            Some(op) => ops.push(op),
-            // An empty operation is skipped.
-            None => {
-                if let Some((kind, _)) = raw.as_object().and_then(|op| op.iter().find(|(_, op)| !op.is_null())) {
-                    return Err(format!("unknown type of operation {kind:?}: use KV, Node, Service or Check"));
-                }
-            }
-        }
+    for (op, value) in decoded.into_iter().zip(values) {
+        // An empty operation is skipped.
+        ops.extend(op.map(|op| match op {
+            Op::Kv(op) => Op::Kv(KvOp { value, ..op }),
+            Op::Catalog(_) => op,
+        }));
     }
     Ok(ops)
 }
 
-/// Parses an operation. Returns `None` if the object has no known operation type. If the object has several types, the
-/// order of precedence is `KV`, `Node`, `Service`, `Check`.
+/// Parses an operation. Returns `None` if the object has no operation type.
 fn op(fields: &Fields<'_>) -> Option<Op> {
-    let on_key = || fields.object("KV", kv_op).map(Op::Kv);
-    let on_node = || fields.object("Node", |op| catalog_op(op, Record::Node(node(op).into())));
-    let on_service = || fields.object("Service", |op| catalog_op(op, Record::Service(service(op).into())));
-    let on_check = || fields.object("Check", |op| catalog_op(op, Record::Check(check(op).into())));
-    on_key().or_else(on_node).or_else(on_service).or_else(on_check)
+    let on_key = fields.object("KV", kv_op).map(Op::Kv);
+    let on_node = fields.object("Node", |op| catalog_op(op, Record::Node(node(op).into())));
+    let on_service = fields.object("Service", |op| catalog_op(op, Record::Service(service(op).into())));
+    let on_check = fields.object("Check", |op| catalog_op(op, Record::Check(check(op).into())));
+
+    let mut given = [on_key, on_node, on_service, on_check].into_iter().flatten();
+    let op = given.next();
+    if given.next().is_some() {
+        fields.refuse("an operation has several types: give KV, Node, Service and Check an object each".to_owned());
+    }
+    op
 }
 
 fn catalog_op(fields: &Fields<'_>, record: Record) -> Op {
@@ -90,14 +88,17 @@ fn catalog_op(fields: &Fields<'_>, record: Record) -> Op {
 }
 
 fn node(op: &Fields<'_>) -> Node {
-    let node = op.object("Node", |fields| Node {
-        id: fields.text("ID"),
-        name: fields.text("Node"),
-        address: fields.text("Address"),
-        tagged_addresses: fields.pairs("TaggedAddresses"),
-        meta: fields.pairs("Meta").unwrap_or_default(),
-        modify_index: Index(fields.unsigned("ModifyIndex")),
-        ..Node::default()
+    let node = op.object("Node", |fields| {
+        fields.ignore(&["Datacenter", "Locality", "CreateIndex"]);
+        Node {
+            id: fields.text("ID"),
+            name: fields.text("Node"),
+            address: fields.text("Address"),
+            tagged_addresses: fields.pairs("TaggedAddresses"),
+            meta: fields.pairs("Meta").unwrap_or_default(),
+            modify_index: Index(fields.unsigned("ModifyIndex")),
+            ..Node::default()
+        }
     });
     node.unwrap_or_default()
 }
@@ -119,8 +120,14 @@ fn check(op: &Fields<'_>) -> Check {
 }
 
 fn kv_op(fields: &Fields<'_>) -> KvOp {
+    // `value_of` reads these fields.
+    fields.ignore(&["Value", "TTL"]);
+    let verb = Verb::named(&fields.text_of("api.KVOp", "Verb"));
+    if verb == Verb::DeleteTree && !fields.has("Key") {
+        fields.refuse(r#"delete-tree needs a Key: give the prefix to delete, or "" to delete all keys"#.to_owned());
+    }
     KvOp {
-        verb: Verb::named(&fields.text_of("api.KVOp", "Verb")),
+        verb,
         key: fields.text("Key").into(),
         value: Bytes::new(),
         flags: fields.unsigned("Flags"),
@@ -138,7 +145,7 @@ fn value_of(op: &Value) -> Result<Bytes, String> {
     };
     let value = match kv {
         None | Some(Value::Null) => None,
-        Some(Value::Object(kv)) if field(kv, "ttl").and_then(Value::as_str).is_some_and(|ttl| !ttl.is_empty()) => {
+        Some(Value::Object(kv)) if field(kv, "ttl").is_some_and(is_set) => {
             return Err(NO_TTL.to_owned());
         }
         Some(Value::Object(kv)) => field(kv, "value"),
@@ -154,7 +161,7 @@ fn value_of(op: &Value) -> Result<Bytes, String> {
 }
 
 fn field<'m>(map: &'m Map<String, Value>, name: &str) -> Option<&'m Value> {
-    map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    fields::entry(map, name).map(|(_, value)| value)
 }
 
 /// A base64 engine that follows Go's rules: padding is required, and trailing bits are ignored.
@@ -308,7 +315,7 @@ mod tests {
     #[test]
     fn operations_are_decoded_and_empty_ones_skipped() {
         let body = json!([{}, {"KV": null}, {"kv": {"verb": "cas", "KEY": "k", "Value": "dg==", "Flags": u64::MAX,
-            "index": 7, "Session": "s", "Bogus": 1}}, {"KV": {"Verb": "bogus"}}]);
+            "index": 7, "Session": "s", "Bogus": 0}}, {"KV": {"Verb": "bogus"}}]);
         let cas = KvOp {
             verb: Verb::Cas,
             key: "k".into(),
@@ -352,7 +359,7 @@ mod tests {
         let unknown = json!([{"KV": null, "Session": {"Verb": "delete"}}]);
         assert_eq!(
             ops(&unknown),
-            Err("unknown type of operation \"Session\": use KV, Node, Service or Check".to_owned())
+            Err("json: unknown field \"Session\" in [0]: remove it, or correct its name".to_owned())
         );
     }
 

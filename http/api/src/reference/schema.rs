@@ -38,10 +38,10 @@ pub(super) fn of_type(source: &Source, kind: &str) -> Value {
     }
 }
 
-/// Returns the schema of a parameter that counts by its presence. It is no boolean, because generated clients would send
-/// `recurse=false`, which deletes a prefix.
+/// Returns the schema of a parameter that is on if it is present. It is no boolean, because generated clients would send
+/// `recurse=false`, which a deletion rejects.
 pub(super) fn flag() -> Value {
-    json!({ "type": "string", "enum": ["true"], "description": "A flag that is on with any value. Omit it to turn it off." })
+    json!({ "type": "string", "enum": ["true"], "description": "A flag. Omit it to turn it off." })
 }
 
 /// Returns the schema of an object. The schema permits further fields, because later releases may add some.

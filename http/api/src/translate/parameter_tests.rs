@@ -138,7 +138,10 @@ fn sample(name: &str) -> String {
 fn translate(method: &str, route: &Route, query: &str) -> Translation {
     let (name, body) = match route.path {
         "agent/token/" => ("default", "{}"),
-        "acl/token" | "acl/binding-rule" => ("", "{}"),
+        "acl/token" | "acl/binding-rule" | "acl/login" => ("", "{}"),
+        "catalog/register" | "catalog/deregister" | "operator/autopilot/configuration" | "operator/keyring" => {
+            ("", "{}")
+        }
         "txn" => ("", r#"[{"KV": {"Verb": "get", "Key": "a"}}]"#),
         "coordinate/update" => ("", r#"{"Node": "a", "Coord": {"Vec": [0, 0, 0, 0, 0, 0, 0, 0]}}"#),
         _ if route.name.is_empty() => ("", r#"{"Name": "a"}"#),
@@ -192,14 +195,15 @@ fn no_parameter_of_consul_is_ignored_if_it_changes_the_result() {
             if outcome("datacenter=dc2") != outcome("dc=dc2") {
                 problems.push(format!("{request}: ?datacenter differs from ?dc"));
             }
-            if outcome("unknown=1") != outcome("") {
+            let is_read = route.has(&Method::GET);
+            if is_read && outcome("unknown=1") != outcome("") {
                 problems.push(format!("{request}: an unknown parameter has an effect"));
             }
 
             if OTHER_PATHS.split(' ').any(|path| route.path.starts_with(path)) {
                 continue;
             }
-            if !route.takes("filter") && outcome("filter=1") != outcome("") {
+            if is_read && !route.takes("filter") && outcome("filter=1") != outcome("") {
                 problems.push(format!("{request}: ?filter has an effect, but is not listed"));
             }
             let params = consul_params(method, route).unwrap_or_else(|| panic!("add {request} to a list of this test"));

@@ -83,11 +83,11 @@ async fn bodies_are_parsed_into_definitions_and_check_updates() {
 }
 
 #[tokio::test]
-async fn empty_and_unknown_fields_do_not_prevent_registration() {
+async fn empty_fields_do_not_prevent_registration() {
     for body in [
         r#"{"Name": "s", "Check": null, "Checks": [null, {}, {"Interval": "10s"}]}"#,
         r#"{"Name": "s", "Kind": "", "Connect": {"Native": false, "SidecarService": null}, "SocketPath": ""}"#,
-        r#"{"Name": "s", "Colour": "red", "Check": {"TTL": "10s", "Colour": "red", "UDP": "", "FailuresBeforeCritical": 0}}"#,
+        r#"{"Name": "s", "Colour": "", "Check": {"TTL": "10s", "Colour": null, "UDP": "", "FailuresBeforeCritical": 0}}"#,
     ] {
         call_of("PUT", "/v1/agent/service/register", body).await;
     }
@@ -115,15 +115,13 @@ async fn invalid_requests_are_refused_in_consuls_wording() {
             "PUT /v1/agent/service/register",
             r#"{"Name": "mail", "Check": {"HTTP": "http://x/", "Intervall": "10s"}}"#,
             400,
-            "Failed to register service 'mail': the check has no interval: set Interval, for example to \"10s\" \
-             (unknown key Intervall of the service's check, did you mean interval?)",
+            r#"Request decode failed: json: unknown field "Intervall" in Check: did you mean "Interval"?"#,
         ),
         (
             "PUT /v1/agent/service/register",
             r#"{"Name": "mail", "Check": {"Htp": "http://x/", "Interval": "10s"}}"#,
             400,
-            "Failed to register service 'mail': a check does not specify what to run (unknown key Htp of the \
-             service's check, did you mean http?)",
+            r#"Request decode failed: json: unknown field "Htp" in Check: did you mean "HTTP"?"#,
         ),
         (
             "PUT /v1/agent/service/register",

@@ -80,7 +80,7 @@ const CHECK: &str = r#"{"Node":"n","CheckID":"c","Name":"c name","Status":"passi
 
 #[tokio::test]
 async fn registration_is_parsed_from_the_body() {
-    let body = r#"{"Datacenter": "DC2", "Node": "n", "address": "10.0.0.1", "TaggedAddresses": {"wan": "1.2.3.4"}, "Bogus": 1,
+    let body = r#"{"Datacenter": "DC2", "Node": "n", "address": "10.0.0.1", "TaggedAddresses": {"wan": "1.2.3.4"},
         "Service": {"ID": "s1", "Service": "s", "Port": 80}, "Check": {"CheckID": "last", "Name": "l"},
         "Checks": [{"Name": "first", "ServiceID": "s1", "Status": "passing",
             "Definition": {"HTTP": "http://10.0.0.1/", "Interval": "10s", "Bogus": 1}}]}"#;

@@ -7,20 +7,20 @@ use serde_json::{Value, json};
 use super::step::{Step, same};
 use crate::kernel::rng::RngExt as _;
 
-/// Unknown keys in a service definition, each with the key that the warning should suggest.
+/// Unknown keys in a service definition, each with the field that the error should suggest.
 const SERVICE_TYPOS: [(&str, Option<&str>); 5] = [
-    ("Adress", Some("address")),
-    ("Prot", Some("port")),
-    ("wieghts_", Some("weights")),
+    ("Adress", Some("Address")),
+    ("Prot", Some("Port")),
+    ("wieghts_", Some("Weights")),
     ("Pool", None),
     ("Owner", None),
 ];
 
-/// Unknown keys in a check definition, each with the key that the warning should suggest.
+/// Unknown keys in a check definition, each with the field that the error should suggest.
 const CHECK_TYPOS: [(&str, Option<&str>); 5] = [
-    ("Intervall", Some("interval")),
-    ("time_uot", Some("timeout")),
-    ("Intxrvxl", Some("interval")),
+    ("Intervall", Some("Interval")),
+    ("time_uot", Some("Timeout")),
+    ("Intxrvxl", Some("Interval")),
     ("Inxxrvxl", None),
     ("Owner", None),
 ];
@@ -34,11 +34,13 @@ struct Object {
     what: &'static str,
     value: Value,
     warnings: Vec<String>,
+    /// The unknown keys, each with the remedy that the error must give. They are empty in `value`.
+    unknown: Vec<(String, String)>,
 }
 
 impl Object {
     fn new(what: &'static str) -> Self {
-        Self { what, value: json!({}), warnings: Vec::new() }
+        Self { what, value: json!({}), warnings: Vec::new(), unknown: Vec::new() }
     }
 
     /// Sets a field, using a random spelling of `key`. The words in `key` must be separated by underscores.
@@ -48,9 +50,19 @@ impl Object {
     }
 
     fn add_unknown(&mut self, (key, suggestion): (&str, Option<&str>)) {
-        self.value[key] = json!("a");
-        let suggestion = suggestion.map_or_default(|near| format!(", did you mean {near}?"));
-        self.warnings.push(format!("unknown key {key:.64} of the {}{suggestion}", self.what));
+        self.value[key] = json!("");
+        let hint = suggestion.map_or_default(|near| format!(", did you mean {}?", near.to_lowercase()));
+        self.warnings.push(format!("unknown key {key:.64} of the {}{hint}", self.what));
+        let remedy = suggestion.map_or_else(|| "remove it".to_owned(), |near| format!("did you mean {near:?}?"));
+        self.unknown.push((key.to_owned(), remedy));
+    }
+
+    /// Returns the value with a non-empty first unknown key, and the error for that key. `path` names the object in the error.
+    fn misspelled(&self, path: &str) -> Option<(Value, String)> {
+        let (key, remedy) = self.unknown.first()?;
+        let mut value = self.value.clone();
+        value[key] = json!("a");
+        Some((value, format!("unknown field {key:?}{path}: {remedy}")))
     }
 
     /// Adds keys that have no effect. `ignored` lists keys that Consul supports but Lictor ignores. These keys cause a
@@ -98,7 +110,7 @@ fn draw_value(rng: &mut Rng, is_set: bool) -> Value {
 }
 
 /// Returns test steps that register a service or a check whose definition has extra JSON fields. The agent must warn
-/// about exactly those fields, and must keep the rest of the definition.
+/// about exactly those fields, and must keep the rest of the definition. It must refuse an unknown field with a value.
 pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
     let name = format!("d{number}");
     let (kind, mut object, checks) = if rng.one_in(3) {
@@ -126,13 +138,15 @@ pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
     if is_flooded {
         (0..=MAX_WARNINGS).for_each(|key| object.add_unknown((&format!("unknown-{key}"), None)));
     }
+    let target = format!("agent/{kind}/register");
+    let misspelled = object.misspelled("").map(|(body, error)| Step::new("PUT", &target).body(body).refused(error));
     let read = Step::new("GET", "agent/checks").accepted("text/definition-kept", move |seen, _| {
         let all = seen.json();
         same(&checks.join(" "), &checks.iter().all(|id| all[id]["Notes"] == "kept"), &true)
     });
     let mut expected: Vec<String> = object.warnings.iter().map(|warning| format!("'{name}': {warning}")).collect();
     expected.sort();
-    let register = Step::new("PUT", &format!("agent/{kind}/register")).body(&object.value);
+    let register = Step::new("PUT", &target).body(&object.value);
     let register = register.accepted("text/definition-warnings", move |seen, _| {
         let mut actual = seen.warnings.clone();
         actual.sort();
@@ -142,7 +156,18 @@ pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
         }
         same("the definition", &actual, &expected).map(|_| vec![read])
     });
-    vec![register, Step::new("PUT", &format!("agent/{kind}/deregister/{name}"))]
+    misspelled.into_iter().chain([register, Step::new("PUT", &format!("agent/{kind}/deregister/{name}"))]).collect()
+}
+
+/// Returns a step that registers a service whose check has an unknown key, and expects it to be rejected.
+fn misspelled_check(mut service: Value, check: &Object, is_single: bool) -> Step {
+    let path = if is_single { " in Check" } else { " in Checks[2]" };
+    let (value, error) = check.misspelled(path).expect("the caller added an unknown key");
+    match is_single {
+        true => service["check"] = value,
+        false => service["Checks"] = json!([null, {"TTL": "1h"}, value]),
+    }
+    Step::new("PUT", "agent/service/register").body(service).refused(error)
 }
 
 /// Returns a step that sends an invalid definition and expects it to be rejected.
@@ -165,18 +190,14 @@ pub(super) fn invalid(rng: &mut Rng) -> Step {
             "Invalid service address".to_owned()
         }
         3 => {
-            check.add_unknown(("HTPT", Some("http")));
-            match rng.one_in(2) {
-                true => service["check"] = check.value,
-                false => service["Checks"] = json!([null, {"TTL": "1h"}, check.value]),
-            }
-            format!("a check does not specify what to run ({})", check.warnings[0])
+            check.add_unknown(("HTPT", Some("HTTP")));
+            let is_single = rng.one_in(2);
+            return misspelled_check(service, &check, is_single);
         }
         4 => {
             check.add_unknown(CHECK_TYPOS[0]);
             check.set(rng, "TCP", json!("localhost:1"));
-            service["Check"] = check.value;
-            format!("the check has no interval: set Interval, for example to \"10s\" ({})", check.warnings[0])
+            return misspelled_check(service, &check, true);
         }
         _ => {
             let check = json!({"ID": "c", "Name": "disk", "TTL": "1h", "Status": "fine"});

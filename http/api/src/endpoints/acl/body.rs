@@ -1,5 +1,4 @@
-//! Decodes tokens, policies and roles from request bodies. Unknown fields are rejected, because the client may have
-//! meant them to restrict access.
+//! Decodes tokens, policies and roles from request bodies.
 
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use lictor_core::api::acl::{
     Grants, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Spelling, Syntax, TokenSpec,
 };
 use lictor_core::duration;
+use serde_json::json;
 use uuid::Uuid;
 
 use crate::fields::{self, Fields};
@@ -17,14 +17,11 @@ use crate::response::Refusal;
 
 /// The fields that every record type accepts. Clients include these fields when they write back a record that they have
 /// read.
-pub(super) const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
+const COMMON: &[&str] = &["Hash", "CreateTime", "CreateIndex", "ModifyIndex"];
 
 /// The maximum length of an `ExpirationTime` that responses repeat exactly as the client wrote it. Longer text is
 /// converted to the canonical form. The limit fits an RFC 3339 timestamp with nanoseconds and a zone offset.
 const LONGEST_TIME: usize = "2006-01-02T15:04:05.999999999+07:00".len();
-
-/// The fields that grant permissions to tokens and roles.
-const GRANTS: &[&str] = &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
 
 /// Returns the error for a malformed request, in Consul's wording.
 pub(super) fn bad(why: impl std::fmt::Display) -> Refusal {
@@ -56,18 +53,18 @@ pub(super) fn decoded<T>(
         {
             fields.refuse(format!("{name}s are a Consul Enterprise feature"));
         }
-        read(fields)
+        fields.ignore(COMMON);
+        // A parser that fails has not asked for all its fields.
+        read(fields).inspect_err(|_| fields.ignore_unknown())
     };
-    go_json::value(body)
+    go_json::body(body)
         .and_then(|value| fields::object(&value, read))
         .map_err(|why| bad(format!("{what} decoding failed: {why}")))?
 }
 
 pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
-    let own = ["AccessorID", "SecretID", "Roles", "Local", "ExpirationTime", "ExpirationTTL", "CreateTime"];
-    let refused = ["Rules", "Type"];
-    fields.only(&[COMMON, GRANTS, &own, &refused, &["Legacy", "AuthMethod", "AuthMethodNamespace"]]);
-    if let Some(name) = refused.into_iter().find(|name| !fields.text(name).is_empty()) {
+    fields.ignore(&["Legacy", "AuthMethodNamespace"]);
+    if let Some(name) = ["Rules", "Type"].into_iter().find(|name| !fields.text(name).is_empty()) {
         return Err(invalid(format!("{name} cannot be specified for this token: only legacy tokens have this field")));
     }
     let nanos = fields.nanos("ExpirationTTL");
@@ -97,7 +94,7 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
         auth_method: fields.text("AuthMethod"),
         secret: fields.text("SecretID"),
         description: fields.text("Description"),
-        grants: grants(fields)?,
+        grants: Grants { roles: links(fields, "Roles")?, ..grants(fields)? },
         local_to: fields.flag("Local").then(String::new),
         expires,
         ttl: (nanos > 0).then_some(ttl),
@@ -105,7 +102,6 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
 }
 
 pub(super) fn policy(fields: &Fields<'_>) -> Result<Policy, Refusal> {
-    fields.only(&[COMMON, &["ID", "Name", "Rules", "Datacenters"]]);
     let text = fields.text("Rules");
     let syntax = Syntax::for_policy(&text);
     let rules = RuleSet { text, syntax, datacenters: fields.texts("Datacenters").unwrap_or_default() };
@@ -114,35 +110,34 @@ pub(super) fn policy(fields: &Fields<'_>) -> Result<Policy, Refusal> {
 }
 
 pub(super) fn role(fields: &Fields<'_>) -> Result<Role, Refusal> {
-    fields.only(&[COMMON, GRANTS, &["ID", "Name"]]);
     let (name, description) = (fields.text("Name"), fields.text("Description"));
     Ok(Role { id: id(&fields.text("ID"), "Role ID")?, name, description, grants: grants(fields)?, ..Role::default() })
 }
 
+fn links(fields: &Fields<'_>, name: &str) -> Result<Vec<Link>, Refusal> {
+    let link = |link: &Fields<'_>| {
+        let name = link.text("Name");
+        Ok(Link { id: id(&link.text("ID"), "The ID of a linked policy or role")?, name })
+    };
+    fields.objects(name, link).into_iter().collect()
+}
+
+/// Reads the grants that both tokens and roles have.
 fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
-    if !fields.objects("TemplatedPolicies", |_| ()).is_empty() {
+    if fields.value("TemplatedPolicies").is_some_and(|policies| *policies != json!([])) {
         return Err(bad(
             "templated policies are not supported: use the field ServiceIdentities, NodeIdentities or Policies instead",
         ));
     }
-    let links = |name| {
-        let link = |link: &Fields<'_>| {
-            Ok(Link { id: id(&link.text("ID"), "The ID of a linked policy or role")?, name: link.text("Name") })
-        };
-        fields.objects(name, link).into_iter().collect::<Result<_, Refusal>>()
-    };
-    let services = fields.objects("ServiceIdentities", |identity| {
-        identity.only(&[&["ServiceName", "Datacenters"]]);
-        ServiceIdentity {
-            name: identity.text("ServiceName"),
-            datacenters: identity.texts("Datacenters").unwrap_or_default(),
-        }
+    let services = fields.objects("ServiceIdentities", |identity| ServiceIdentity {
+        name: identity.text("ServiceName"),
+        datacenters: identity.texts("Datacenters").unwrap_or_default(),
     });
-    let nodes = fields.objects("NodeIdentities", |identity| {
-        identity.only(&[&["NodeName", "Datacenter"]]);
-        NodeIdentity { name: identity.text("NodeName"), datacenter: identity.text("Datacenter") }
+    let nodes = fields.objects("NodeIdentities", |identity| NodeIdentity {
+        name: identity.text("NodeName"),
+        datacenter: identity.text("Datacenter"),
     });
-    Ok(Grants { policies: links("Policies")?, roles: links("Roles")?, services, nodes })
+    Ok(Grants { policies: links(fields, "Policies")?, roles: Vec::new(), services, nodes })
 }
 
 #[cfg(test)]

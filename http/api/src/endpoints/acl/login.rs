@@ -8,7 +8,7 @@ use lictor_core::api::acl::{AuthChange, AuthMethod, BindingRule, Login, Query};
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::body::{self, COMMON, bad, decoded, invalid};
+use super::body::{self, bad, decoded, invalid};
 use super::records::{ONE, admit, named_id, query, written_id};
 use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, Unparsed, text};
@@ -96,8 +96,6 @@ fn rule_id(form: Form<'_>) -> Result<Uuid, Refusal> {
 }
 
 fn method(fields: &Fields<'_>) -> Result<AuthMethod, Refusal> {
-    fields
-        .only(&[COMMON, &["Name", "Type", "DisplayName", "MaxTokenTTL", "TokenLocality", "Config", "NamespaceRules"]]);
     if !fields.objects("NamespaceRules", |_| ()).is_empty() {
         fields.refuse("NamespaceRules are a Consul Enterprise feature".to_owned());
     }
@@ -114,11 +112,7 @@ fn method(fields: &Fields<'_>) -> Result<AuthMethod, Refusal> {
 }
 
 fn rule(fields: &Fields<'_>) -> Result<BindingRule, Refusal> {
-    fields.only(&[COMMON, &["ID", "AuthMethod", "Selector", "BindType", "BindName", "BindVars"]]);
-    let variable = fields.object("BindVars", |variables| {
-        variables.only(&[&["Name"]]);
-        variables.text("Name")
-    });
+    let variable = fields.object("BindVars", |variables| variables.text("Name"));
     let mut rule = BindingRule::default();
     rule.id = body::id(&fields.text("ID"), "Binding Rule ID")?;
     rule.description = fields.text("Description");

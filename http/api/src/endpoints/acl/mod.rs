@@ -96,11 +96,14 @@ fn new_token(body: &Bytes) -> Result<NewToken, Refusal> {
     if body.is_empty() {
         return Ok(NewToken { kind: default_kind(), ..NewToken::default() });
     }
-    decoded(body, |fields| NewToken {
-        id: fields.text("ID"),
-        name: fields.text("Name"),
-        kind: if fields.has("Type") { fields.text("Type") } else { default_kind() },
-        rules: fields.text("Rules"),
+    decoded(body, |fields| {
+        fields.ignore(&["CreateIndex", "ModifyIndex"]);
+        NewToken {
+            id: fields.text("ID"),
+            name: fields.text("Name"),
+            kind: if fields.has("Type") { fields.text("Type") } else { default_kind() },
+            rules: fields.text("Rules"),
+        }
     })
 }
 

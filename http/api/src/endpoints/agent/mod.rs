@@ -48,9 +48,9 @@ pub(crate) fn join(form: Form<'_>) -> Parsing {
     form.call_here(Request::Join { addresses: vec![text(form.name)], wan: wan(form) }, Shape::Empty)
 }
 
-/// Returns whether `?wan` has a non-empty value. The value itself is ignored.
+/// Returns whether `?wan` is on. As in Consul, this flag needs a value.
 fn wan(form: Form<'_>) -> bool {
-    form.params.text("wan").is_some()
+    form.params.text("wan").is_some() && form.params.has("wan")
 }
 
 pub(crate) fn force_leave(form: Form<'_>) -> Parsing {

@@ -57,17 +57,16 @@ pub(crate) fn register(form: Form<'_>) -> Parsing {
     (form.remark)(validated.map_err(Refusal::bad_request)?);
     let token = form.token.map_or(definition.token, str::to_owned);
     let definition = ServiceDefinition { token, ..definition };
-    let replaces = matches!(form.params.first("replace-existing-checks"), Some(b"" | b"true" | b"True" | b"1"));
+    let replaces = form.params.has("replace-existing-checks");
     let request = if replaces { Request::ReplaceService } else { Request::RegisterService };
     form.call_here(request(Box::new(definition)), Shape::Empty)
 }
 
-/// Parses an update of a service. An unknown field is an error, because the caller would believe that it took effect.
+/// Parses an update of a service.
 pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let id = required(form.name, "Missing service ID")?;
     let update = decoded(&form.body()?, |fields| {
-        fields.only(&[&["Tags", "AddTags", "RemoveTags", "Meta", "SetMeta", "RemoveMeta", "Weights"]]);
         let tags = fields.texts("Tags");
         let add_tags = fields.texts("AddTags").unwrap_or_default();
         let remove_tags = fields.texts("RemoveTags").unwrap_or_default();
@@ -75,7 +74,6 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
         let set_meta = fields.pairs("SetMeta").unwrap_or_default();
         let remove_meta = fields.texts("RemoveMeta").unwrap_or_default();
         let weights = fields.object("Weights", |weights| {
-            weights.only(&[&["Passing", "Warning"]]);
             ["Passing", "Warning"].map(|name| weights.has(name).then(|| weights.number(name)))
         });
         let [passing_weight, warning_weight] = weights.unwrap_or_default();

@@ -73,7 +73,11 @@ pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<
 
 /// Parses the field `MinHealthyTime` of a job, which [`Options`] does not hold. Fails if the time is invalid or negative.
 pub fn read_min_healthy_time(body: &Bytes) -> Result<Duration, Refusal> {
-    let nanos = decoded(body, |fields| fields.nanos("MinHealthyTime"))?;
+    let nanos = decoded(body, |fields| {
+        // `read` checks the other fields.
+        fields.ignore_unknown();
+        fields.nanos("MinHealthyTime")
+    })?;
     u64::try_from(nanos)
         .map(Duration::from_nanos)
         .map_err(|_| Refusal::bad_request("MinHealthyTime must not be negative"))
@@ -88,6 +92,8 @@ fn job_fields(fields: &Fields<'_>) -> JobFields {
         true => Duration::from_nanos(u64::try_from(fields.nanos(name)).unwrap_or(0)),
         false => default,
     };
+    // `read_min_healthy_time` reads this field.
+    fields.ignore(&["MinHealthyTime"]);
     let waits = fields.flag("WaitHealthy");
     if fields.has("HealthTimeout") && !waits {
         fields.refuse("HealthTimeout needs WaitHealthy".to_owned());

@@ -17,6 +17,7 @@ use crate::types::{Base64, ExecChunkJson, ExecInboxJson};
 /// Parses a request that opens an output stream.
 pub(crate) fn open(form: Form<'_>) -> Parsing {
     let (prefix, session) = job(form)?;
+    form.refuse_fields()?;
     form.call_here(Request::Open { prefix, session }, Shape::Json)
 }
 
@@ -31,6 +32,7 @@ pub(crate) fn collect(form: Form<'_>) -> Parsing {
 pub(crate) fn close(form: Form<'_>) -> Parsing {
     let (prefix, session) = job(form)?;
     form.check_method()?;
+    form.refuse_fields()?;
     form.call_here(Request::Close { prefix, session }, Shape::Json)
 }
 
