@@ -120,7 +120,7 @@ RECIPES = {
     "kv import": Recipe(("@export.json",), scratch.KEYS),
     "kv put": Recipe(
         (
-            "app/spare/color Ymx1ZQ==",
+            "app/spare/color Z3JlZW4=",
             "-cas -modify-index=@spare-index@ app/spare/color green",
             "-acquire -session=@app-session@ app/spare/color green",
         ),

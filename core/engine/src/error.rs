@@ -355,7 +355,7 @@ pub enum Problem {
     NotEnabled,
     /// The retained history does not cover the index (410).
     NotCovered,
-    /// The rollback or the result exceeds a limit (413).
+    /// The rollback, the deletion or the result exceeds a limit (413).
     TooLarge,
 }
 

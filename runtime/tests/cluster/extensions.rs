@@ -3,6 +3,7 @@
 use lictor_core::api::txn::{self, KvOp, Verb};
 use lictor_core::api::{Call, ReadOptions, Response, Submission, history, kv};
 use lictor_core::id::Index;
+use lictor_core::protocol::Protocol;
 use lictor_runtime::Handle;
 use lictor_test_require::require_full_size;
 
@@ -35,11 +36,15 @@ async fn prepare_deletion(handle: &Handle, prefix: &'static str) -> Call {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_that_discards_history_has_the_ordinary_reply() {
+async fn deletion_that_discards_history_at_protocol_14_has_the_ordinary_reply() {
     if !require_full_size("exceeds the limit of 100,000 recorded keys per write") {
         return;
     }
-    let cluster = Cluster::start_tuned(1, |config| config.limits.txn_ops = KEYS_PER_TRANSACTION).await;
+    let cluster = Cluster::start_tuned(1, |config| {
+        config.limits.txn_ops = KEYS_PER_TRANSACTION;
+        config.protocol = Protocol::V14;
+    })
+    .await;
     let handle = cluster.handle(cluster.leader().await);
 
     let deletion = prepare_deletion(&handle, "first/").await;

@@ -91,7 +91,10 @@ impl Checker for Expiry {
     fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
         let model = &world.record.model;
         for step in model.steps(std::mem::replace(&mut self.checked, model.applied()), model.applied()) {
-            step.effect.keys.iter().try_for_each(|key| self.check_change(world.now(), step, key))?;
+            step.effect
+                .keys
+                .union(&step.effect.rewritten)
+                .try_for_each(|key| self.check_change(world.now(), step, key))?;
         }
         Ok(())
     }

@@ -135,7 +135,7 @@ fn check_delays(world: &World, limits: &Limits) -> CheckOutcome {
 
 fn check_keys(world: &World, limits: &Limits) -> CheckOutcome {
     let model = &world.record.model;
-    let written = |key: &Bytes| model.versions(key).last().map_or(Index(1), |version| version.index);
+    let written = |key: &Bytes| model.last_write(key).unwrap_or(Index(1));
     for key in model.latest().ttls.keys().filter(|key| model.latest().keys.contains_key(*key)) {
         let Some(left) = model.at(written(key)).time_left(key) else { continue };
         let began = world.record.committed_at(written(key));

@@ -88,7 +88,7 @@ impl Expiring {
         let modified = world.record.model.row(&key).map_or(Index(0), |(index, _)| index);
         let sessions: Vec<_> = world.record.model.latest().sessions.keys().collect();
         let holder = world.record.model.latest().keys.get(&key).and_then(|entry| entry.session);
-        let flags = rng.below(3);
+        let mut flags = rng.below(3);
         let mode = match (rng.below(6), holder) {
             (3, Some(holder)) => PutMode::Acquire(holder.to_string()),
             (4, Some(holder)) => PutMode::Release(holder.to_string()),
@@ -97,7 +97,13 @@ impl Expiring {
             (2, _) if !sessions.is_empty() => PutMode::Acquire(rng.pick(&sessions).to_string()),
             _ => PutMode::Set,
         };
-        let value = Bytes::from(format!("value of call {}", world.call_count()));
+        let mut value = Bytes::from(format!("value of call {}", world.call_count()));
+        // Some writes repeat the current entry, which replaces only the TTL. The key-value clients need unique values.
+        let repeats = key.starts_with(b"x/") && world.call_count().is_multiple_of(3);
+        if let Some(entry) = world.record.model.latest().keys.get(&key).filter(|_| repeats) {
+            value = entry.value.clone();
+            flags = entry.flags;
+        }
         match rng.below(18) {
             0..7 => {
                 let longest = if rng.one_in(5) { LONGEST_TTL } else { Duration::from_secs(4) };

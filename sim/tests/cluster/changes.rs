@@ -121,7 +121,7 @@ fn cursor_survives_elections_and_snapshots() {
     let mut stream = stream(Consistency::Default, None);
     next(&mut cluster, 1, &mut stream);
     for _ in 0..3 {
-        (0..10).for_each(|_| cluster.put("app/a", "1").unwrap());
+        (0..10).for_each(|number| cluster.put("app/a", &number.to_string()).unwrap());
         cluster.run(SECOND);
         (1..=3).for_each(|host| cluster.restart(host));
         cluster.run_until_leader();

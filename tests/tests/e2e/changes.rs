@@ -193,8 +193,7 @@ fn slow_reader_delays_no_write_and_gets_merged_changes() {
     let mut last = stream.unit();
     // The client stops reading, and the writes exceed the combined capacity of the socket buffers and the server's
     // journal.
-    let value = vec![b'x'; 512 << 10];
-    (0..64).for_each(|_| agent.put("/v1/kv/large", &value));
+    (0..64).for_each(|number| agent.put("/v1/kv/large", &vec![number; 512 << 10]));
     agent.put("/v1/kv/last", b"1");
     let mut has_merged = false;
     while !keys(&last).contains(&"last") {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, token, wait_for_tokens};
 use super::operator::run;
+use super::releases::PROTOCOL;
 
 fn dev() -> Agent {
     let agent = Agent::dev();
@@ -241,7 +242,7 @@ fn times_and_ages_select_versions() {
     let first = put(&agent, "app/k", "good");
     let history = json_of(&agent, "history", "app/k");
     let time = history["Versions"][0]["Time"].as_str().unwrap();
-    (0..40).for_each(|_| agent.put("/v1/kv/app/k", b"bad"));
+    (0..40).for_each(|number| agent.put(&format!("/v1/kv/app/k?flags={}", (number + 1) % 2), b"bad"));
     assert_eq!(ok(&agent, &format!("get -at={time} app/k")), "good\n");
     assert!(ok(&agent, &format!("diff -from={time} -to=1ns app/k")).ends_with("-good\n+bad\n"));
     assert_fails(&agent, "rollback -recurse -to=1h app/", "oldest retained state");
@@ -249,31 +250,63 @@ fn times_and_ages_select_versions() {
     assert!(ok(&agent, &format!("rollback -recurse -to={time} app/")).contains(&format!("index {first}: 1 written")));
 }
 
-#[test]
-fn deletion_that_discards_history_warns_the_user_and_the_operator() {
-    let agent = dev();
-    for batch in 0..784 {
-        let set = |number| format!(r#"{{"KV":{{"Verb":"set","Key":"app/{batch}/{number}"}}}}"#);
-        let body = format!("[{}]", (0..128).map(set).collect::<Vec<_>>().join(","));
-        assert_eq!(agent.ask("PUT", "/v1/txn", body.as_bytes()).status, 200);
-    }
-    enable(&agent, "app/");
-    ok(&agent, "delete -recurse app/0/1");
-    let (status, output, errors) = kv(&agent, "delete -recurse app/");
-    assert!(
-        status == 0 && output.starts_with("Success!") && errors.starts_with("Warning: too many"),
-        "{output}{errors}"
-    );
-    until("the loss is logged", || agent.output().contains("discarded the history of the prefix").then_some(()));
+fn wait_for_newest_protocol(agent: &Agent) {
+    until("the newest protocol is active", || {
+        (agent.get("/v1/agent/self").json()["Stats"]["raft"]["protocol_in_force"] == PROTOCOL).then_some(())
+    });
 }
 
 #[test]
-fn deletion_that_discards_history_warns_through_a_client_agent() {
+fn deletion_that_history_cannot_undo_needs_smaller_steps_or_a_purge() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = dev();
+    let agent = Agent::start(&joining(client("client", directory.path()), &server));
+    wait_for_newest_protocol(&server);
+    for number in 0..30 {
+        put(&server, &format!("app/big/{number}"), &"v".repeat(1000));
+    }
+    enable(&agent, "-max-bytes=16KiB app/");
+    let earlier = put(&agent, "app/port", "8080");
+    put(&agent, "app/port", "80");
+
+    assert_fails(&agent, "delete -recurse app/big/", "lictor kv delete -purge");
+    let transaction = json!([{"KV": {"Verb": "delete-tree", "Key": "app/big/"}}]).to_string();
+    assert_eq!(agent.ask("PUT", "/v1/txn", transaction.as_bytes()).status, 413);
+    assert_eq!(agent.ask("DELETE", "/v1/kv/app/big/?recurse", b"").status, 413);
+    assert_eq!(ok(&agent, "get -keys app/big/").lines().count(), 30);
+
+    ok(&agent, "delete -recurse app/big/0");
+    ok(&agent, &format!("rollback -to={earlier} app/big/0"));
+    ok(&agent, "delete -purge -recurse app/big/");
+    assert_eq!(agent.ask("GET", "/v1/kv/app/big/?keys", b"").status, 404);
+    assert_eq!(ok(&agent, &format!("get -at={earlier} app/port")), "8080\n");
+}
+
+#[test]
+fn unchanged_write_keeps_the_index_and_replaces_the_ttl() {
+    let agent = dev();
+    wait_for_newest_protocol(&agent);
+    enable(&agent, "app/");
+    let first = put(&agent, "app/k", "v");
+
+    ok(&agent, &format!("put -cas -modify-index={first} -ttl=1h app/k v"));
+    assert!(agent.get("/v1/kv/app/k?ttl").json()[0]["TTL"].is_string());
+    assert_eq!(put(&agent, "app/k", "v"), first);
+    assert!(agent.get("/v1/kv/app/k?ttl").json()[0]["TTL"].is_null());
+    assert_eq!(indexes(&agent, "app/k"), [first]);
+
+    // A program that signals its watchers writes a new value.
+    assert!(put(&agent, "app/k", "w") > first);
+}
+
+#[test]
+fn deletion_that_discards_history_at_protocol_14_warns_the_user_and_the_operator() {
     if !require_full_size("deletes more than 100,000 keys") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let server = dev();
+    let server = Agent::start(&["-dev", "-max-protocol=14"]);
+    server.wait_for_catalog("");
     let agent = Agent::start(&joining(client("client", directory.path()), &server));
 
     let numbers: Vec<u32> = (0..100_001).collect();
@@ -284,8 +317,11 @@ fn deletion_that_discards_history_warns_through_a_client_agent() {
     }
     enable(&agent, "app/");
 
-    let deleted = agent.ask("DELETE", "/v1/kv/app/?recurse", b"");
-    assert_eq!((deleted.status, deleted.text()), (200, "true"));
-    assert!(deleted.header("x-lictor-warning").is_some_and(|warning| warning.contains("history")));
+    let (status, output, errors) = kv(&agent, "delete -recurse app/");
+    assert!(
+        status == 0 && output.starts_with("Success!") && errors.starts_with("Warning: too many"),
+        "{output}{errors}"
+    );
+    until("the loss is logged", || server.output().contains("discarded the history of the prefix").then_some(()));
     assert_eq!(agent.ask("DELETE", "/v1/kv/app/?recurse", b"").header("x-lictor-warning"), None);
 }

@@ -187,7 +187,7 @@ impl Image<'_> {
             self.push(34, &[text(b"h/a"), event(index), vec![is_purged.into()]]);
         }
         if self.adds() {
-            let index = self.value("the index of a key's change", since.max(1), self.visible);
+            let index = self.value("the index of a key's change", 1, self.visible);
             let key = if self.errs("a change is outside the prefix") { b"i/b" } else { b"h/b" };
             self.push(35, &[text(key), event(index), vec![0]]);
         }

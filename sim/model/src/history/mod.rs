@@ -3,6 +3,7 @@
 
 mod reader;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -18,11 +19,37 @@ pub use reader::{Content, Reader};
 /// The size that each change and each key adds to a history, besides the lengths of keys and values.
 const OVERHEAD_BYTES: usize = 256;
 
+/// The maximum number of keys that one deletion changes under a prefix.
+const MAX_DELETED_KEYS: usize = 100_000;
+
 type Keys = OrdMap<Key, Arc<Entry>>;
 
 /// Returns the rows of a table whose keys are in `scope`.
 pub(crate) fn within<'a, T>(table: &'a OrdMap<Key, T>, scope: &Scope) -> impl Iterator<Item = (&'a Key, &'a T)> {
     table.range(scope.name().clone()..).take_while(|(key, _)| scope.contains(key))
+}
+
+/// The effect of one log entry on the keys.
+#[derive(Clone, Copy)]
+pub(crate) struct Write<'a> {
+    pub(crate) index: Index,
+    pub(crate) stamp: Stamp,
+    pub(crate) touched: &'a BTreeSet<Key>,
+    pub(crate) before: &'a Keys,
+    pub(crate) after: &'a Keys,
+}
+
+impl<'a> Write<'a> {
+    fn changed_under(self, prefix: &Key) -> Vec<&'a Key> {
+        let is_changed = |key: &&Key| key.starts_with(prefix) && self.before.get(*key) != self.after.get(*key);
+        self.touched.iter().filter(is_changed).collect()
+    }
+
+    /// Returns the size of a history that holds only this write's changes to `keys`.
+    fn bytes(self, keys: &[&Key]) -> u64 {
+        let replaced = |key: &Key| self.before.get(key).map_or(0, |entry| entry.value.len());
+        keys.iter().map(|key| (2 * (key.len() + OVERHEAD_BYTES) + replaced(key)) as u64).sum()
+    }
 }
 
 /// A change or a purge of a key.
@@ -110,6 +137,25 @@ impl Retained {
         }
     }
 
+    /// Discards the history of the keys that a write has changed. Each key keeps a purge event if those events take at
+    /// most half of the size limit. Otherwise the history of the prefix as a whole starts at the write.
+    fn forget(&mut self, write: Write<'_>, keys: &[&Key]) {
+        let purge = Arc::new(Event { index: write.index, stamp: write.stamp, is_purge: true, ..Event::default() });
+        let purged = Events { start: Some(purge), changes: Vec::new() };
+        let keeps_events = keys.iter().map(|key| purged.bytes(key)).sum::<u64>() <= self.settings.max_bytes / 2;
+        for key in keys {
+            self.take(key);
+            if keeps_events {
+                self.put(key, purged.clone());
+            }
+        }
+        if !keeps_events {
+            self.since = write.index;
+        }
+        self.past.insert(write.index, Some(write.after.clone()));
+        self.enforce_size();
+    }
+
     fn enforce_size(&mut self) {
         while self.bytes > self.settings.max_bytes {
             let oldest = self.events.iter().min_by_key(|(_, events)| (events.can_expire(), events.oldest().index));
@@ -175,6 +221,30 @@ impl History {
         retained.put(key, events);
         retained.past.insert(index, Some(keys.clone()));
         retained.enforce_size();
+    }
+
+    /// Returns whether a client's deletion is refused, because the history of a prefix could not undo it.
+    pub(crate) fn refuses_deletion(&self, write: Write<'_>) -> bool {
+        self.0.iter().any(|(prefix, retained)| {
+            let changed = write.changed_under(prefix);
+            let deletes = changed.iter().any(|key| !write.after.contains_key(*key));
+            changed.len() > MAX_DELETED_KEYS || deletes && write.bytes(&changed) > retained.settings.max_bytes
+        })
+    }
+
+    /// Records a write. A purge, and a write whose changes exceed the size limit, instead lose their own keys' history.
+    pub(crate) fn record_or_forget(&mut self, write: Write<'_>, is_purge: bool) {
+        for prefix in self.0.clone().keys() {
+            let changed = write.changed_under(prefix);
+            let is_recorded = !is_purge && write.bytes(&changed) <= self.0[prefix].settings.max_bytes;
+            if is_recorded {
+                for key in changed {
+                    self.record(write.index, write.stamp, key, write.before.get(key), write.after);
+                }
+            } else if !changed.is_empty() {
+                self.0[prefix].forget(write, &changed);
+            }
+        }
     }
 
     fn accepts(&self, prefix: &Key, settings: Settings) -> Result<(), Problem> {

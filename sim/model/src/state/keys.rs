@@ -12,7 +12,7 @@ use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::store::kv::{Command, Mode};
 use lictor_core::store::txn::Op;
-use lictor_core::store::{expiry, history};
+use lictor_core::store::{self, expiry, history};
 
 use super::State;
 use crate::catalog::same_name;
@@ -76,7 +76,13 @@ impl State {
                     Mode::Unlock(session) if entry.session == Some(session) => entry.session = None,
                     Mode::Unlock(_) => return refuse("unlock", ", lock isn't held"),
                 }
-                self.set_key(key, Some(Entry { value: value.clone(), flags: *flags, ..entry }));
+                let entry = Entry { value: value.clone(), flags: *flags, ..entry };
+                // From protocol 15 on, writing the current entry again replaces only its TTL.
+                if self.protocol >= Protocol::V15 && self.keys.get(key).is_some_and(|current| **current == entry) {
+                    self.rewritten_keys.insert(key.clone());
+                } else {
+                    self.set_key(key, Some(entry));
+                }
                 self.ttls.remove(key);
             }
             Command::Delete { key, cas } if self.is_stale(key, *cas) => {
@@ -236,6 +242,17 @@ impl State {
             other => unreachable!("the model does not know the command `{other}`"),
         }
         Ok(Response::Done(true))
+    }
+}
+
+/// Returns whether a client asks for the deletion of keys with this command, without giving up their history.
+pub(super) fn is_deletion(command: &store::Command) -> bool {
+    let deletes = |write: &Command| !matches!(write, Command::Put { .. });
+    match command {
+        store::Command::Kv(write) => deletes(write),
+        store::Command::Txn(ops) => ops.iter().any(|op| matches!(op, Op::Write(write) if deletes(write))),
+        store::Command::History(command) => matches!(**command, history::Command::Rollback { .. }),
+        _ => false,
     }
 }
 

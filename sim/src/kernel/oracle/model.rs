@@ -88,6 +88,8 @@ pub(crate) enum SessionEvent {
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<Version>>,
+    /// The log index of the last put that left each key unchanged.
+    rewritten: BTreeMap<Bytes, Index>,
     timeline: Timeline,
     /// The log index of each applied write, keyed by the unique writer ID in the written value. Each value is proposed
     /// once, so it must be applied at most once.
@@ -120,6 +122,11 @@ impl Model {
     /// Returns all versions of a key, oldest first.
     pub(crate) fn versions(&self, key: &[u8]) -> &[Version] {
         self.keys.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the log index of the last write of a key, including a put that left the key unchanged.
+    pub(crate) fn last_write(&self, key: &[u8]) -> Option<Index> {
+        self.versions(key).last().map(|version| version.index).max(self.rewritten.get(key).copied())
     }
 
     /// Returns the versions that are newer than `index`, sorted by key and then by index.
@@ -211,6 +218,7 @@ impl Model {
             }
             self.keys.entry(key.clone()).or_default().push(Version { index: state.applied, row, is_reverted });
         }
+        self.rewritten.extend(effect.rewritten.iter().map(|key| (key.clone(), state.applied)));
     }
 
     /// Records the lock delays that the last entry started or ended.
@@ -237,7 +245,7 @@ impl Model {
         let index = self.applied();
         let Step { command, effect, .. } = self.timeline.step(index);
         let writes = match command {
-            _ if self.has_repeated_values || effect.keys.is_empty() => Vec::new(),
+            _ if self.has_repeated_values || effect.keys.is_empty() && effect.rewritten.is_empty() => Vec::new(),
             Some(Command::Kv(write)) => vec![write],
             Some(Command::Expiry(command)) => match &**command {
                 expiry::Command::Put { put, .. } => vec![put],

@@ -59,6 +59,8 @@ counts! {
         conflicts: "conflicts",
         /// Purges that were applied.
         purged: "purges",
+        /// Deletions and rollbacks that the history could not have undone.
+        refused: "refused deletions",
         /// Archives that were restored.
         restored: "restores",
     }
@@ -131,6 +133,9 @@ impl Traffic for History {
     ) -> Result<Option<Step>, String> {
         if let (Request::History(request), Answer::Reply(reply)) = (&call.call.request, &answer) {
             self.counts.count(request, reply);
+        }
+        if let Answer::Reply(Err(Error::History { problem: Problem::TooLarge, .. })) = &answer {
+            self.counts.refused += 1;
         }
         let Some(operator) = &mut self.operator else { return Ok(None) };
         let next = operator.answered(world, turn, call, answer);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::api::{ReadOptions, Request, Response, kv};
 use crate::state::background::reuse;
-use crate::state::store::{QueryResult, Store, StoreChange, StoreQuery};
+use crate::state::store::{self, Command, QueryResult, Store, StoreChange, StoreQuery};
 
 /// A single-entry cache that lets identical requests share one query result. The entry is kept until a change
 /// invalidates it.
@@ -89,6 +89,20 @@ impl SharedResult {
         }
     }
 
+    /// Discards a page of keys if `command` writes one of them. A page shows TTLs, which a put replaces even if the store
+    /// reports no change.
+    pub(in crate::agent) fn note_command(&mut self, command: &Command) {
+        let mut requests = self.pending.iter().chain(self.kept.as_ref().map(|(request, _)| request));
+        if !requests.any(|request| matches!(request, Request::Kv(kv::Request::Page { .. }))) {
+            return;
+        }
+        for write in command.key_writes() {
+            if let store::kv::Command::Put { key, .. } = write {
+                self.note_change(&StoreChange::Key(key.clone()));
+            }
+        }
+    }
+
     /// Drops the shared result.
     pub(in crate::agent) fn forget(&mut self) {
         self.pending = None;
@@ -127,4 +141,35 @@ fn without_read_options(request: &Request) -> Request {
         *read = ReadOptions::default();
     }
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::Protocol;
+    use crate::state::store::expiry;
+    use crate::time::Duration;
+
+    #[test]
+    fn page_is_not_shared_after_an_unchanged_put_has_replaced_a_ttl() {
+        let put =
+            store::kv::Command::Put { key: "a/k".into(), value: "v".into(), flags: 0, mode: store::kv::Mode::Set };
+        let lifetime = kv::Lifetime { ttl: Duration::from_secs(5), expires_after: None };
+        let with_ttl = Command::Expiry(Box::new(expiry::Command::Put { put: put.clone(), lifetime, stamp: None }));
+        let page = Box::new(kv::PageRequest::entries("a/".into(), 10));
+        let request = kv::Request::Page { page, read: ReadOptions::default() }.into();
+        let mut store = Store::default();
+        store.apply(store.index().next(), Command::Upgrade { to: Protocol::V15 });
+        store.apply(store.index().next(), put.clone().into());
+        let mut shared = SharedResult::default();
+
+        for (command, expected) in [(with_ttl, Some(lifetime)), (put.into(), None)] {
+            shared.read(&store, &request, true);
+            shared.note_command(&command);
+            assert!(store.apply(store.index().next(), command).touched.is_empty());
+            let reply = shared.read(&store, &request, true).unwrap().reply;
+            let Ok(Response::KvPage(read)) = reply else { panic!("{reply:?}") };
+            assert_eq!(read.value.entries()[0].1, expected);
+        }
+    }
 }

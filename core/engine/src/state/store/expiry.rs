@@ -3,10 +3,10 @@
 //! The *expiry clock* is part of the store. Only [`Stamp`]s in the log advance it, and it never runs faster than real time (see
 //! `agent/leadership/key_expiry.rs`). A deadline therefore needs no wall clock, and means the same on every server.
 //!
-//! A TTL belongs to the last write of its key, so every put and every deletion clears the TTL. There are two
-//! exceptions: a key that is deleted because its session ends, and a key that is deleted as part of a very large tree.
-//! The TTL of such a key stays in the table until the deadline. This leftover TTL has no effect, because a put that
-//! recreates the key clears the TTL.
+//! A TTL belongs to the last write of its key, so every put and every deletion clears the TTL, even a put that leaves
+//! the entry unchanged. There are two exceptions: a key that is deleted because its session ends, and a key that is deleted
+//! as part of a very large tree. The TTL of such a key stays in the table until the deadline. This leftover TTL has no
+//! effect, because a put that recreates the key clears the TTL.
 
 use std::fmt;
 
@@ -155,7 +155,7 @@ impl Store {
             Command::Put { put, lifetime, stamp } => {
                 self.advance_expiry_clock(index, stamp);
                 let key = if let kv::Command::Put { key, .. } = &put { Some(key.clone()) } else { None };
-                let applied = self.kv.apply(index, put, &self.sessions);
+                let applied = self.kv.apply(index, put, &self.sessions, self.protocol);
                 if let Some(key) = key.filter(|_| applied.response == Ok(Response::Done(true))) {
                     let deadline = self.kv.expiries.clock.time.saturating_add(lifetime.ttl);
                     self.kv.expiries.insert(&key, Expiry { deadline, lifetime });
@@ -167,8 +167,8 @@ impl Store {
                 let mut touched = Vec::new();
                 for key in self.kv.expiries.due(limit as usize) {
                     self.kv.expiries.clear(&key);
-                    touched
-                        .extend(self.kv.apply(index, kv::Command::Delete { key, cas: None }, &self.sessions).touched);
+                    let delete = kv::Command::Delete { key, cas: None };
+                    touched.extend(self.kv.apply(index, delete, &self.sessions, self.protocol).touched);
                 }
                 Applied { response: Ok(Response::Done(true)), touched }
             }

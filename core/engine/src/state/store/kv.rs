@@ -17,17 +17,18 @@ use super::session::Sessions;
 use super::size::Count;
 use super::table::merge;
 use super::tombstone::Tombstones;
-use super::{Applied, StoreChange};
+use super::{Applied, StoreChange, legacy};
 use crate::api::kv::Key;
 use crate::api::session::Session;
 use crate::api::{Error, Read, Response};
 use crate::id::{Index, SessionId};
+use crate::protocol::Protocol;
 
 /// A change to the key-value store. Each command comes from a write in [`api::kv::Request`](crate::api::kv::Request),
 /// after the write was validated and its session ID was parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Writes one key.
+    /// Writes one key. A put that leaves the value, the flags and the lock as they are succeeds without changing the entry.
     Put {
         /// The key.
         key: Key,
@@ -70,6 +71,15 @@ pub enum Mode {
     },
     /// Releases the lock, which this session must hold.
     Unlock(SessionId),
+}
+
+/// The borrowed fields of a [`Command::Put`].
+#[derive(Clone, Copy)]
+struct Put<'a> {
+    key: &'a Key,
+    value: &'a [u8],
+    flags: u64,
+    mode: Mode,
 }
 
 /// The reason why a write was rejected.
@@ -145,9 +155,9 @@ impl Eq for Table {}
 
 impl Table {
     /// Applies a command that is not part of a transaction.
-    pub(super) fn apply(&mut self, index: Index, command: Command, sessions: &Sessions) -> Applied {
+    pub(super) fn apply(&mut self, index: Index, command: Command, sessions: &Sessions, active: Protocol) -> Applied {
         let mut changes = Vec::new();
-        let response = match self.write(index, command, sessions, &mut changes) {
+        let response = match self.write(index, command, sessions, active, &mut changes) {
             Ok(()) => Ok(Response::Done(true)),
             Err(Refusal::NoSession(session)) => Err(Error::InvalidSession(session.to_string())),
             Err(Refusal::Stale | Refusal::Held | Refusal::Delayed | Refusal::NotHeld) => Ok(Response::Done(false)),
@@ -161,14 +171,18 @@ impl Table {
         index: Index,
         command: Command,
         sessions: &Sessions,
+        active: Protocol,
         changes: &mut Vec<StoreChange>,
     ) -> Result<(), Refusal> {
         let before = changes.len();
         match command {
             Command::Put { key, value, flags, mode } => {
-                self.put(index, &key, &value, flags, mode, sessions)?;
+                let put = Put { key: &key, value: &value, flags, mode };
+                let is_changed = self.put(index, put, sessions, active)?;
                 self.expiries.clear(&key);
-                changes.push(StoreChange::Key(key));
+                if is_changed {
+                    changes.push(StoreChange::Key(key));
+                }
             }
             Command::Delete { key, cas } => {
                 self.delete(index, &key, cas, changes)?;
@@ -520,15 +534,9 @@ impl Table {
         self.changed
     }
 
-    fn put(
-        &mut self,
-        index: Index,
-        key: &Key,
-        value: &[u8],
-        flags: u64,
-        mode: Mode,
-        sessions: &Sessions,
-    ) -> Result<(), Refusal> {
+    /// Applies a put, and returns whether it has changed the entry.
+    fn put(&mut self, index: Index, put: Put<'_>, sessions: &Sessions, active: Protocol) -> Result<bool, Refusal> {
+        let Put { key, value, flags, mode } = put;
         self.settle(key);
         let existing = self.rows.get(key);
         let (lock_index, session) = lock_after(mode, existing.as_deref(), sessions)?;
@@ -538,6 +546,12 @@ impl Table {
             }
             self.locks.clear_delay(key);
         }
+        let is_unchanged = existing.is_some_and(|old| {
+            old.flags == flags && old.lock_index == lock_index && old.session == session && old.value == value
+        });
+        if is_unchanged && legacy::skips_unchanged_puts(active) {
+            return Ok(false);
+        }
         self.locks.set_holder(key, existing.and_then(|entry| entry.session), session);
         let create_index = existing.map_or(index, |entry| entry.create_index);
         let replaced = existing.map_or(0, |entry| entry.size());
@@ -546,7 +560,7 @@ impl Table {
         }
         self.rows
             .insert(Fields { key, value, flags, create_index, modify_index: index, lock_index, session }, replaced);
-        Ok(())
+        Ok(true)
     }
 
     fn delete(

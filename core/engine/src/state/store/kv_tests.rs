@@ -50,6 +50,37 @@ fn put(store: &mut Store, text: &str, value: &'static str, flags: u64, mode: Mod
 }
 
 #[test]
+fn from_protocol_15_a_put_changes_a_key_only_if_its_value_flags_or_lock_differ() {
+    let mut store = store();
+    put(&mut store, "k", "1", 0, Mode::Set).unwrap();
+    put(&mut store, "k", "1", 0, Mode::Set).unwrap();
+    assert_eq!(store.kv_changed(), Index(12));
+
+    store.protocol = Protocol::V15;
+    for (value, flags, mode, is_change) in [
+        ("1", 0, Mode::Set, false),
+        ("1", 0, Mode::Cas(Index(12)), false),
+        ("1", 0, Mode::Cas(Index(12)), false),
+        ("2", 0, Mode::Set, true),
+        ("2", 7, Mode::Set, true),
+        ("2", 7, lock(A), true),
+        ("2", 7, lock(A), false),
+        ("2", 7, Mode::Unlock(A), true),
+        // As in Consul, a plain put resets the lock index.
+        ("2", 7, Mode::Set, true),
+        ("2", 7, Mode::Set, false),
+    ] {
+        let index = store.index().next();
+        let applied = store.apply(index, Command::Put { key: key("k"), value: value.into(), flags, mode }.into());
+        assert_eq!(applied.response, Ok(Response::Done(true)));
+        assert_eq!(!applied.touched.is_empty(), is_change, "{index}");
+        assert_eq!(store.kv.entry(b"k").unwrap().modify_index == index, is_change, "{index}");
+        assert_eq!(store.kv_changed() == index, is_change, "{index}");
+    }
+    assert_eq!(put(&mut store, "k", "2", 7, Mode::Cas(Index(12))), Ok(false));
+}
+
+#[test]
 fn large_tree_is_deleted_incrementally() {
     const KEYS: usize = 5_000;
     let (mut store, sweeping) = (store(), Sweeping { large_change: 100, rows: 1_000 });
@@ -280,7 +311,7 @@ proptest! {
             index = if is_next || has_ended { index.next() } else { index };
             has_ended = matches!(step, Step::End(..));
             for table in [&mut now, &mut later] {
-                let mut write = |command| _ = table.write(index, command, &sessions, &mut Vec::new());
+                let mut write = |command| _ = table.write(index, command, &sessions, Protocol::NEWEST, &mut Vec::new());
                 let put = |key, mode| Command::Put { key, value: Bytes::new(), flags: 0, mode };
                 match step.clone() {
                     Step::Put(key) => write(put(key, Mode::Set)),

@@ -288,7 +288,7 @@ impl<'a> Draft<'a> {
             kv::Command::Put { key, .. } => (key.clone(), false),
             kv::Command::Delete { key, .. } | kv::Command::DeleteTree { prefix: key } => (key.clone(), true),
         };
-        match self.table.write(self.index, command, self.sessions, &mut self.changes) {
+        match self.table.write(self.index, command, self.sessions, self.active_protocol, &mut self.changes) {
             Ok(()) if deletes => Ok(()),
             Ok(()) => self.results.add_without_value(&self.table.entry(&key).expect("the key was just written")),
             Err(refusal) => Err(reason(&key, deletes, refusal)),

@@ -14,7 +14,7 @@ use crate::state::store::rows::{OwnedRow, Row};
 /// The fixed number of bytes charged for each recorded change, and once more for each key's change log. These bytes
 /// count towards the history size limit, along with the keys and values. All servers must use the same number, so
 /// changing it requires a new protocol version.
-const OVERHEAD_BYTES: usize = 256;
+pub(super) const OVERHEAD_BYTES: usize = 256;
 
 /// The metadata of one change in a key's history: its index as clients see it, its time and its author.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -47,7 +47,7 @@ use prefixes::Prefixes;
 use tracked::overlap;
 
 use super::size::Count;
-use super::{Applied, Store, expiry, kv};
+use super::{Applied, Store, expiry, kv, legacy};
 use crate::api::history::{MAX_PREFIXES, Problem, Scope, Settings};
 use crate::api::kv::Key;
 use crate::api::{Error, Response};
@@ -251,7 +251,12 @@ impl Store {
                 Scope::Key(key) => kv::Command::Delete { key, cas: None },
                 Scope::Prefix(prefix) => kv::Command::DeleteTree { prefix },
             };
-            applied = self.recording(event, |store| store.execute(event.index, command.into()));
+            let apply = |store: &mut Self| store.execute(event.index, command.into());
+            applied = if legacy::protects_history(self.protocol) {
+                self.forgetting(event, apply)
+            } else {
+                self.recording(event, apply)
+            };
             // The caller has asked to discard the history within the scope.
             self.history.0.overflowed.retain(|prefix| !scope.contains(prefix));
         }

@@ -16,6 +16,7 @@ use super::age::Ageing;
 use super::key_log::Change;
 use super::tracked::Tracked;
 use super::tree_key::TreeKey;
+use crate::api::history::Settings;
 use crate::api::kv::Key;
 use crate::state::store::size::Count;
 use crate::time::Duration;
@@ -38,16 +39,16 @@ pub(super) struct Prefixes {
     /// The checkpoint and later changes from which `current` is built on demand. This field is set only if the last
     /// change came from [`record`](Self::record).
     deferred: Option<Deferred>,
-    /// The prefixes whose history was discarded because the last command changed too many keys. This report to the
-    /// agent is not part of the replicated state.
+    /// The prefixes whose history was discarded because the last command changed too many keys, which happens only
+    /// before protocol 15. This report to the agent is not part of the replicated state.
     pub(super) overflowed: Vec<Key>,
 }
 
 /// A checkpoint and the changes after it.
 #[derive(Clone, Debug)]
 struct Deferred {
-    /// Each prefix with its age limit.
-    outline: Arc<[(Key, Duration)]>,
+    /// Each prefix with its retention limits.
+    outline: Arc<[(Key, Settings)]>,
     ageing: Option<Ageing>,
     checkpoint: Checkpoint,
     /// Whether the checkpoint is new, meaning that [`Prefixes::take_checkpoint`] has not returned it yet.
@@ -188,6 +189,12 @@ impl Prefixes {
         self.deferred.as_ref().map_or_else(|| &self.get()[position].prefix, |deferred| &deferred.outline[position].0)
     }
 
+    /// Returns the size limit of the prefix at a position.
+    pub(super) fn max_bytes(&self, position: usize) -> u64 {
+        let deferred = self.deferred.as_ref();
+        deferred.map_or_else(|| self.get()[position].settings, |deferred| deferred.outline[position].1).max_bytes
+    }
+
     /// Returns the position of the tracked prefix that `name` starts with. `name` can be a key or another prefix.
     pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
         let after = match &self.deferred {
@@ -213,7 +220,7 @@ impl Prefixes {
             self.defer();
         }
         let deferred = self.deferred.as_mut().expect("a state that is not built is deferred");
-        let max_age = deferred.outline[position].1;
+        let max_age = deferred.outline[position].1.max_age;
         let wall_deadline = change.event.stamp.time.unwrap_or_default().saturating_add(max_age);
         let ageing = Ageing { max_age, deadline: Duration::MAX, wall_deadline };
         deferred.ageing = Some(deferred.ageing.map_or(ageing, |known| known.merge(ageing)));
@@ -234,7 +241,7 @@ impl Prefixes {
     fn defer(&mut self) {
         let ageing = self.ageing();
         let built = self.current.take().expect("the state is built");
-        let outline = built.iter().map(|tracked| (tracked.prefix.clone(), tracked.settings.max_age)).collect();
+        let outline = built.iter().map(|tracked| (tracked.prefix.clone(), tracked.settings)).collect();
         let checkpoint_bytes = size_of_all(&built, Count::Counter);
         let checkpoint = Checkpoint::new(move || built);
         self.deferred = Some(Deferred {

@@ -112,7 +112,9 @@ impl<'a> Selection<'a> {
     fn oldest_version(&self) -> Option<Index> {
         let Scope::Key(key) = self.scope else { return None };
         let missing = self.missing_log();
-        self.tracked.log(key).or(missing.as_ref())?.index_of(&self.store.kv, 0)
+        let log = self.tracked.log(key).or(missing.as_ref())?;
+        // If the first change has created the key, version 0 does not exist.
+        log.index_of(&self.store.kv, 0).or_else(|| log.index_of(&self.store.kv, 1))
     }
 
     /// Returns the oldest index at which the selected keys can be read.

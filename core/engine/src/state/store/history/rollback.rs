@@ -79,7 +79,7 @@ impl Store {
             Err(error) => return Applied { response: Err(error), touched: Vec::new() },
         };
         let response = Ok(self.rollback_response(plan.as_deref()));
-        self.recording(event, |store| {
+        self.recording_deletion(event, |store| {
             let mut touched = Vec::new();
             for Difference { key, after, .. } in plan.unwrap_or_default() {
                 let command = match after {
@@ -88,7 +88,7 @@ impl Store {
                     }
                     None => Command::Delete { key, cas: None },
                 };
-                let written = store.kv.write(event.index, command, &store.sessions, &mut touched);
+                let written = store.kv.write(event.index, command, &store.sessions, store.protocol, &mut touched);
                 written.expect("a write without a condition cannot be refused");
             }
             Applied { response, touched }

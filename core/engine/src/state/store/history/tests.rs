@@ -346,7 +346,7 @@ fn a_rollback_keeps_the_lock_and_clears_the_ttl() {
 }
 
 #[test]
-fn changes_beyond_the_limits_are_refused_or_restart_the_history() {
+fn before_protocol_15_a_large_deletion_restarts_the_history() {
     for (count, expected) in [(MAX_ROLLBACK_KEYS + 1, Problem::TooLarge), (MAX_RECORDED_KEYS + 1, Problem::NotCovered)]
     {
         let mut store = plain();
@@ -361,6 +361,119 @@ fn changes_beyond_the_limits_are_refused_or_restart_the_history() {
         assert_eq!(roll_back(&mut store, prefix("a/"), full, None), Err(expected));
         assert_eq!(store.kv_len(), 0);
     }
+}
+
+/// A store at protocol 15 with history for `a/`, and keys under `a/big/` that predate the history.
+struct Filled {
+    store: Store,
+    /// An index at which `a/port` had its first value, `1`.
+    earlier: Index,
+}
+
+impl Filled {
+    fn new(count: usize, value_bytes: usize, mode: Mode, max_bytes: u64) -> Self {
+        let mut store = plain();
+        apply(&mut store, AnyCommand::Upgrade { to: Protocol::V15 }).unwrap();
+        let session = Session { id: SESSION, behavior: Behavior::Delete, ..Session::plain() };
+        apply(&mut store, AnyCommand::CreateSession(Box::new(session))).unwrap();
+        for number in 0..count {
+            store.apply(store.index().next(), set(format!("a/big/{number:06}"), vec![0; value_bytes], mode).into());
+        }
+        enable(&mut store, "a/", Settings { max_bytes, ..Settings::default() }).unwrap();
+        let earlier = put(&mut store, "a/port", "1");
+        put(&mut store, "a/port", "2");
+        store.sweep(Sweeping { large_change: 100, rows: 0 });
+        Self { store, earlier }
+    }
+
+    /// Asserts that the history of `a/big/` is gone and that of `a/port` is not, also after a restart.
+    fn assert_only_own_history_is_lost(&self) {
+        for store in [&self.store, &reloaded(&self.store)] {
+            assert_eq!(values_at(store, &key("a/port"), self.earlier).as_deref(), Ok("1"));
+            for scope in [key("a/big/000000"), prefix("a/big/"), prefix("a/")] {
+                assert_eq!(values_at(store, &scope, self.earlier), Err(Problem::NotCovered), "{scope}");
+            }
+        }
+    }
+}
+
+fn delete_big() -> kv::Command {
+    kv::Command::DeleteTree { prefix: "a/big/".into() }
+}
+
+fn purge_big() -> Command {
+    Command::Purge { scope: prefix("a/big/"), delete: true, cas: None }
+}
+
+#[test]
+fn a_deletion_of_too_many_keys_needs_a_purge() {
+    let mut filled = Filled::new(MAX_RECORDED_KEYS + 1, 0, Mode::Set, 1 << 30);
+    assert_eq!(apply(&mut filled.store, delete_big()).map_err(problem), Err(Problem::TooLarge));
+    assert_eq!(filled.store.kv_len(), MAX_RECORDED_KEYS + 2);
+
+    assert_eq!(apply(&mut filled.store, purge_big()), Ok(Response::Done(true)));
+    assert_eq!(filled.store.kv_len(), 1);
+    assert_eq!(values_at(&filled.store, &prefix("a/p"), filled.earlier).as_deref(), Ok("1"));
+    assert_eq!(filled.store.take_discarded_history(), None);
+}
+
+#[test]
+fn a_deletion_is_refused_exactly_if_it_exceeds_the_size_limit() {
+    const NEEDED: u64 = 4 * (2 * (256 + 12) + 1000);
+    let Filled { mut store, .. } = Filled::new(4, 1000, Mode::Set, NEEDED);
+    let before = store.visible_index();
+    apply(&mut store, delete_big()).unwrap();
+    assert_eq!(entries_at(&store, &prefix("a/big/"), before).unwrap().len(), 4);
+
+    let Filled { mut store, earlier } = Filled::new(4, 1000, Mode::Set, NEEDED - 1);
+    let transaction = AnyCommand::Txn([set("b", "x", Mode::Set), delete_big()].map(txn::Op::Write).into());
+    for command in [delete_big().into(), transaction] {
+        let entries = store.contents().entries;
+        assert_eq!(apply(&mut store, command).map_err(problem), Err(Problem::TooLarge));
+        assert_eq!(store.contents().entries, entries);
+        assert_eq!(entries_at(&store, &prefix("a/"), earlier).unwrap().len(), 5);
+    }
+}
+
+#[test]
+fn a_value_above_the_size_limit_can_be_overwritten_but_not_deleted() {
+    let mut filled = Filled::new(1, 5000, Mode::Set, 4096);
+    let delete = |cas| kv::Command::Delete { key: "a/big/000000".into(), cas };
+    assert_eq!(apply(&mut filled.store, delete(Some(Index(1)))), Ok(Response::Done(false)));
+    assert_eq!(apply(&mut filled.store, delete(None)).map_err(problem), Err(Problem::TooLarge));
+
+    put(&mut filled.store, "a/big/000000", "small");
+    filled.assert_only_own_history_is_lost();
+}
+
+#[test]
+fn a_purge_and_the_end_of_a_session_keep_the_versions_of_other_keys() {
+    let lock = Mode::Lock { session: SESSION, judged_at: Index(u64::MAX) };
+    // The empty logs of 4 keys fit into the history, and those of 400 do not.
+    for count in [4, 400] {
+        for command in [purge_big().into(), AnyCommand::DestroySession { id: SESSION, expired: true }] {
+            let mut filled = Filled::new(count, 1000, lock, 4096);
+            apply(&mut filled.store, command).unwrap();
+            assert_eq!(filled.store.kv_len(), 1);
+            filled.assert_only_own_history_is_lost();
+        }
+    }
+}
+
+#[test]
+fn an_unchanged_put_makes_no_version_and_replaces_the_ttl() {
+    let Filled { mut store, .. } = Filled::new(0, 0, Mode::Set, 4096);
+    let changed = store.kv_changed();
+    let rewrite = || set("a/port", "2", Mode::Set);
+    apply(&mut store, with_ttl(rewrite())).unwrap();
+    apply(&mut store, expire_keys(4)).unwrap();
+    apply(&mut store, with_ttl(rewrite())).unwrap();
+    assert_eq!(store.next_key_deadline(), Some(Duration::from_secs(9)));
+
+    apply(&mut store, AnyCommand::Txn(vec![txn::Op::Write(rewrite())])).unwrap();
+    assert_eq!(store.next_key_deadline(), None);
+    assert_eq!(store.kv_changed(), changed);
+    assert_eq!(versions(&store, &key("a/port")).len(), 2);
 }
 
 #[test]
@@ -441,9 +554,11 @@ proptest! {
     fn reads_are_correct_or_fail_and_servers_agree(
         commands in vec(any_command(), 1..40),
         max_versions in select(&[2, 4, 1000][..]),
-        max_bytes in select(&[2048, 1 << 20][..]),
+        max_bytes in select(&[1024, 2048, 1 << 20][..]),
+        protocol in select(&[Protocol::V14, Protocol::V15][..]),
     ) {
         let mut store = enabled(Settings { max_versions, max_age: Duration::from_secs(10), max_bytes });
+        apply(&mut store, AnyCommand::Upgrade { to: protocol }).unwrap();
         let mut stepwise = store.clone();
         let mut states = BTreeMap::from([(store.visible_index(), Vec::new())]);
         let mut is_complete = (max_versions, max_bytes) == (1000, 1 << 20);

@@ -57,7 +57,8 @@ pub(in crate::state::store) struct Tracked {
     pub(in crate::state::store) prefix: Key,
     pub(in crate::state::store) settings: Settings,
     /// The index at which the history starts. Initially, this is the index at which history was enabled. When the age
-    /// or size limit discards an event, the start moves to the index of that event.
+    /// or size limit discards an event, the start moves to the index of that event. It also moves to the index of a
+    /// [skipped](Self::skip) write, so a log may hold older changes.
     pub(in crate::state::store) since: Index,
     /// The gaps left by restores, in order.
     pub(in crate::state::store) gaps: Vec<Gap>,
@@ -200,6 +201,25 @@ impl Tracked {
         }
     }
 
+    /// Discards the history of `keys` like [`purge`](Self::purge), including the keys that have no log yet.
+    pub(super) fn purge_keys<'a>(&mut self, event: Event, keys: impl Iterator<Item = &'a [u8]>) {
+        for key in keys {
+            self.update(key, |log| log.purge(event));
+        }
+        self.enforce_size();
+    }
+
+    /// Passes over the write at `index` without recording it, and removes the logs of the keys that it has changed. The
+    /// other logs stay complete, so each of their keys can still be read before `index`, but no prefix can.
+    pub(super) fn skip(&mut self, index: Index, is_changed: impl Fn(&[u8]) -> bool) {
+        let changed = self.logs_from(Bound::Unbounded).filter(|log| is_changed(&log.key));
+        let keys: Vec<Key> = changed.map(|log| log.key.clone()).collect();
+        for key in keys {
+            self.update(&key, |log| *log = KeyLog::new(log.key.clone()));
+        }
+        self.since = index;
+    }
+
     /// Records that a restore has skipped indexes.
     pub(super) fn add_gap(&mut self, gap: Gap) {
         self.gaps.push(gap);
@@ -293,7 +313,7 @@ impl Tracked {
     /// history.
     pub(in crate::state::store) fn load_change(&mut self, key: &[u8], change: Change) -> Result<(), &'static str> {
         let index = change.event.index;
-        let is_late = index >= self.since && self.log(key).map_or(Index(0), KeyLog::newest) < index;
+        let is_late = self.log(key).map_or(Index(0), KeyLog::newest) < index;
         let previous = change.previous.as_ref().map(OwnedRow::row);
         if !is_late || previous.is_some_and(|row| row.key != key || row.modify_index >= index) {
             return Err("a change in a key's history has an invalid index, or refers to the wrong previous version");
