@@ -256,6 +256,7 @@ VALUES = {
 }
 # The values that differ for one command. An empty tuple means that the command's forms already have the option.
 COMMAND_VALUES = {
+    "kv export -snapshot": ("saved.snap",),
     "exec -min-healthy-time": ("1ms",),
     "exec -node": (),
     # A job whose targets are uncertain lasts for the whole of -wait.

@@ -117,7 +117,7 @@ fn every_route_and_form_survives_its_most_expansive_input() {
 fn waiting_requests_without_a_token_leave_memory_for_those_with_one() {
     let keys: Vec<_> = (0..50_000).map(|number| format!("{number:040}")).collect();
     let stream = Input::new("POST", "/v1/changes?heartbeat=1m", json!({"Keys": keys}).to_string());
-    let parameters = Input::new("PUT", format!("/v1/kv/a?{}", "a&".repeat(30_000)), "");
+    let parameters = Input::new("PUT", format!("/v1/kv/a?{}", "ns&&".repeat(15_000)), "");
     let filter =
         Input::new("GET", "/v1/catalog/nodes?filter=Node+matches+`a{999}a{999}`+or+Node+matches+`b{999}b{999}`", "");
     for is_stream in [true, false] {
