@@ -22,9 +22,8 @@ pub(super) fn overflow(rng: &mut Rng) -> CheckOutcome {
     let blocked = cluster.send(0, Call::new(request.clone()));
 
     let size = 200_000 + rng.below(300_000) as usize;
-    let unrelated = put("other", size);
-    for _ in 0..(18 << 20) / size {
-        cluster.must(0, unrelated.clone())?;
+    for number in 0..(18 << 20) / size {
+        cluster.must(0, put("other", size + number))?;
         cluster.run(millis(10));
     }
     cluster.must(0, put("watched", 2))?;

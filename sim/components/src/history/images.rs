@@ -101,8 +101,8 @@ fn check_rows(rng: &mut Rng) -> CheckOutcome {
     let cases = [
         ("the start", PREFIX, 1, 32, newest, true),
         ("the start", PREFIX, 1, 32, newest + 1, false),
-        ("the start", PREFIX, 0, 31, 5, true),
-        ("the start", PREFIX, 0, 31, 6, false),
+        // A very large purge moves the start past the changes of the other keys.
+        ("the start", PREFIX, 0, 31, 6, true),
         ("the start of a gap", PREFIX, 0, 43, newest + 1, false),
         ("the end of a gap", PREFIX, 0, 51, newest + 1, false),
         ("the version limit", PREFIX, 1, 8, 2, true),

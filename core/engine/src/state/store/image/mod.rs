@@ -67,7 +67,7 @@
 //! | 32 | `BindingRule` | ID, description, auth method, selector, bind type, bind name, template variable, create and modify index |
 //! | 33 | `HistoryPrefix` | from protocol 10 on: prefix with key history, its retention limits, its oldest index, the gaps left by restores |
 //! | 34 | `HistoryBase` | key; index, time and accessor of its last discarded change or purge; whether that was a purge |
-//! | 35 | `HistoryChange` | key; index, time and accessor of a change; the entry that the change replaced |
+//! | 35 | `HistoryChange` | key; index, time and accessor of a change; the entry that the change replaced. From protocol 15 on, it may precede the prefix's oldest index |
 //! | 36 | `HistoryMarks` | from protocol 11 on: prefix; pairs of an index and a time on the expiry clock |
 //! | 38 | `ExpiryClock` | from protocol 10 on, if the clock was ever used: time of the expiry clock, index of its last reading |
 //! | 39 | `Expiry` | deadline on the expiry clock, TTL, wall-clock time for display, key |
