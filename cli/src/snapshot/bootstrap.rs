@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use lictor_core::id::Index;
 use lictor_core::recovery::bootstrap::Options;
-use lictor_core::store::Store;
+use lictor_core::store::Provenance;
 use uuid::Uuid;
 
 use super::summary::Counts;
@@ -33,10 +33,14 @@ pub(crate) struct Args {
     /// `lictor operator datacenter-id` on a client agent.
     #[arg(long, value_name = "UUID", value_parser = Uuid::try_parse)]
     datacenter_id: Option<Uuid>,
-    /// Number of indexes to skip. If the lost cluster accepted writes after the snapshot, skip more than that many, so
-    /// that indexes do not go back.
-    #[arg(long, value_name = "count", default_value_t = 0)]
-    bump_index: u64,
+    /// Name of the datacenter that saved the snapshot, if this server belongs to another one. Use it to clone or rename
+    /// a datacenter.
+    #[arg(long, value_name = "name", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    from_datacenter: Option<String>,
+    /// Number of indexes to skip, for clients with 32-bit indexes. It must exceed the number of writes since the
+    /// snapshot. By default, indexes continue at the time of day in microseconds.
+    #[arg(long, value_name = "count")]
+    bump_index: Option<u64>,
     /// Snapshot file, or - for standard input.
     file: Vec<OsString>,
 }
@@ -48,34 +52,50 @@ pub(super) fn run(args: Args) -> ExitCode {
 fn bootstrap(args: Args) -> Result<(), CommandError> {
     let file = open_seekable(&only_file(args.file)?)?;
     let invalid = |why| CommandError(format!("Error verifying snapshot: {why}"));
-    let Loaded { store, left_out, .. } = load(&file).map_err(|error| invalid(error.to_string()))?;
+    let Loaded { store, provenance, left_out, .. } = load(&file).map_err(|error| invalid(error.to_string()))?;
     let checksum = checksum(&file).map_err(|error| invalid(error.to_string()))?;
     let Counts { keys, nodes, sessions, .. } = Counts::new(&store);
     let summary = format!("index: {}, keys: {keys}, nodes: {nodes}, sessions: {sessions}", store.visible_index());
 
     let mut options = Options::default();
     options.datacenter_id = args.datacenter_id;
-    options.min_index = Index(store.visible_index().0.saturating_add(args.bump_index));
-    let unknown_id = unknown_node_id(&args.data_dir, &store);
+    options.min_index = args.bump_index.map(|count| Index(store.visible_index().0.saturating_add(count)));
+    options.saved_by = provenance.origin.as_ref().and_then(|origin| origin.id);
+
     let directory = args.data_dir.display();
+    let refused = |why: String| CommandError(format!("Error bootstrapping {directory}: {why}"));
+    let unknown_id = unknown_node_id(&args.data_dir, &provenance).filter(|_| args.from_datacenter.is_none());
+    match (&provenance.origin, &args.from_datacenter, unknown_id) {
+        (Some(origin), Some(name), _) => origin.check_name(name).map_err(refused)?,
+        // The command does not read the configuration, so the server compares the name when it starts.
+        (Some(origin), None, _) => options.datacenter = Some(origin.datacenter.clone()),
+        (None, _, Some(id)) => {
+            return Err(refused(format!(
+                "the snapshot has no node with this server's ID {id}, so it may come from another datacenter. Check \
+                 the file name. To use the snapshot anyway, pass its datacenter's name with -from-datacenter"
+            )));
+        }
+        (None, _, None) => {}
+    }
+
     lictor_runtime::bootstrap_directory(&args.data_dir, store, checksum, options)
-        .map_err(|refusal| CommandError(format!("Error bootstrapping {directory}: {refusal}")))?;
+        .map_err(|refusal| refused(refusal.to_string()))?;
     say!("Prepared {directory} with snapshot {checksum:016x} ({summary})");
     if let Some(left_out) = left_out.filter(|left_out| !left_out.is_empty()) {
         say!("The snapshot was saved by Consul. This unsupported data was skipped: {left_out}");
     }
-    if let Some(id) = unknown_id {
-        complain!("Warning: the snapshot has no node with this server's ID {id}. It may come from another datacenter.");
+    if let (Some(id), Some(origin)) = (unknown_id, &provenance.origin) {
+        complain!("Warning: the snapshot has no node with this server's ID {id}. It was saved by {origin}.");
     }
     say!("Prepare every other server with the same file, and then start the servers.");
     Ok(())
 }
 
-/// Returns the node ID in a data directory, if the snapshot's catalog lacks that ID.
-fn unknown_node_id(directory: &Path, store: &Store) -> Option<Uuid> {
+/// Returns the node ID in a data directory, if the snapshot lacks that ID.
+fn unknown_node_id(directory: &Path, snapshot: &Provenance) -> Option<Uuid> {
     let text = lictor_runtime::read_file(&directory.join("node-id"), 1 << 10).ok()?;
     let id = Uuid::try_parse_ascii(text.trim_ascii()).ok()?;
-    store.nodes().all(|node| Uuid::try_parse(&node.id) != Ok(id)).then_some(id)
+    (!snapshot.has_node(id)).then_some(id)
 }
 
 fn checksum(mut file: &File) -> std::io::Result<u64> {

@@ -32,8 +32,8 @@ const DEFAULT_DEPTH: u16 = 2;
 pub(crate) struct Args {
     #[command(flatten)]
     format: Format,
-    /// Also show the date, and the numbers of keys, nodes, service instances, checks, sessions and tokens. These are
-    /// always shown on a terminal and in JSON.
+    /// Also show the date, the origin, and the numbers of keys, nodes, service instances, checks, sessions and tokens.
+    /// These are always shown on a terminal and in JSON.
     #[arg(long)]
     detailed: bool,
     /// Also show the number and size of the keys, grouped by prefix.
@@ -67,12 +67,15 @@ pub(super) fn run(mut args: Args) -> ExitCode {
     }
 }
 
-fn print(args: &Args, Loaded { meta, store, left_out }: &Loaded) {
+fn print(args: &Args, Loaded { meta, store, provenance, left_out }: &Loaded) {
+    let origin = provenance.origin.as_ref();
     let date = summary::date(&meta.id);
     let counts = Counts::new(store);
     let mut json = json!({
         "Meta": meta,
         "Date": date,
+        "Datacenter": origin.map(|origin| &origin.datacenter),
+        "DatacenterID": origin.and_then(|origin| origin.id).map(|id| id.to_string()),
         "Counts": counts,
         "SavedBy": if left_out.is_some() { "consul" } else { "lictor" },
         "Unsupported": left_out.as_ref().filter(|left_out| !left_out.is_empty()).map(ToString::to_string),
@@ -82,6 +85,7 @@ fn print(args: &Args, Loaded { meta, store, left_out }: &Loaded) {
     // Scripts get the same lines as from Consul, unless they ask for more.
     if args.detailed || io::stdout().is_terminal() {
         text += &format_rows([("Date", date.unwrap_or_else(|| "unknown".to_owned()))]);
+        text += &format_rows([("Origin", origin.map_or_else(|| "unknown".to_owned(), ToString::to_string))]);
         text += &format_rows(counts.rows().map(|(name, count)| (name, count.to_string())));
     }
     text.push('\n');

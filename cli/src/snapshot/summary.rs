@@ -1,6 +1,6 @@
 //! The date of a snapshot and the numbers of its objects, by which an operator recognizes an old or empty backup.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lictor_core::store::Store;
 use serde::Serialize;
@@ -46,11 +46,16 @@ impl Counts {
     }
 }
 
-/// Returns a snapshot's date in RFC 3339 format. Lictor and Consul both use the ID `<term>-<index>-<Unix milliseconds>`.
-/// Returns `None` for any other ID.
-pub(super) fn date(id: &str) -> Option<String> {
+/// Returns when a snapshot was saved. Lictor and Consul both use the ID `<term>-<index>-<Unix milliseconds>`. Returns
+/// `None` for any other ID.
+pub(super) fn saved_at(id: &str) -> Option<SystemTime> {
     let since_epoch = Duration::from_millis(id.splitn(3, '-').nth(2)?.parse().ok()?);
-    (since_epoch < END_OF_DATES).then(|| humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string())
+    (since_epoch < END_OF_DATES).then(|| UNIX_EPOCH + since_epoch)
+}
+
+/// Returns the result of [`saved_at`] in RFC 3339 format.
+pub(super) fn date(id: &str) -> Option<String> {
+    saved_at(id).map(|time| humantime::format_rfc3339_seconds(time).to_string())
 }
 
 #[cfg(test)]

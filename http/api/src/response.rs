@@ -134,6 +134,7 @@ fn status_of(error: &Error) -> StatusCode {
         Error::BadDefinition(_) | Error::BadCheckStatus(_) | Error::NoServiceNamed => StatusCode::BAD_REQUEST,
         // Consul has no nesting limit, so there is no status to match. Other malformed rules get 500, as in Consul.
         Error::BadRules(why) | Error::Invalid(why) if why.contains(&TooDeep.to_string()) => StatusCode::BAD_REQUEST,
+        Error::Invalid(why) if why.starts_with(lictor_core::api::snapshot::FOREIGN_SNAPSHOT) => StatusCode::CONFLICT,
         Error::ServiceNotRegistered(_)
         | Error::NoSuchSession(_)
         | Error::NoSuchQuery

@@ -289,7 +289,7 @@ pub(crate) static SUBJECTS: Table = &[
             "Removes a gossip encryption key from all nodes. The body is the same as for `POST /v1/operator/keyring`."),
         row("GET", "snapshot", server_tasks::save_snapshot, "dc stale consistent", "`acl:write`", "guide/recovery.md#backup-and-restore",
             "Returns a snapshot of the servers' state as an archive."),
-        row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation force", "`acl:write`", "guide/recovery.md#backup-and-restore",
+        row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation force from-datacenter", "`acl:write`", "guide/recovery.md#backup-and-restore",
             "Replaces the servers' state with the snapshot archive in the body."),
     ]),
     ("Access control", &[

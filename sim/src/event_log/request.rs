@@ -583,7 +583,9 @@ fn snapshot(request: &snapshot::Request) -> Line {
                 snapshot::Step::Piece { number, bytes } => {
                     line.params("chunk", [number]).params("bytes", [bytes.len()])
                 }
-                snapshot::Step::Finish { pieces } => line.flag("finish", true).params("chunks", [pieces]),
+                snapshot::Step::Finish { pieces } | snapshot::Step::Rebuild { pieces, .. } => {
+                    line.flag("finish", true).params("chunks", [pieces])
+                }
                 snapshot::Step::Abort => line.flag("abort", true),
             }
         }

@@ -27,6 +27,8 @@ pub(crate) struct Record {
     pub(crate) model: Model,
     /// The state after the log's first entry, if the cluster starts from a snapshot.
     pub(crate) initial_state: Option<lictor_model::State>,
+    /// The state in the bootstrap file, if each founder raises its index to the time of day.
+    pub(crate) unraised_state: Option<lictor_model::State>,
     /// The time at which each entry was first committed.
     committed_at: Vec<Instant>,
     /// The indexes that clients have seen.
@@ -46,6 +48,7 @@ impl Record {
             raft: Watcher::new(plan.hosts.len()),
             model: Model::default(),
             initial_state: None,
+            unraised_state: None,
             committed_at: Vec::new(),
             reads: Reads::new(plan.servers()),
 
@@ -60,12 +63,21 @@ impl Record {
     /// it has just run a step.
     pub(super) fn observe(&mut self, now: Instant, server: usize, agent: &Agent, has_started: bool) -> CheckOutcome {
         let (status, raft) = (agent.raft_status(), agent.raft());
-        if let Some(state) = &self.initial_state {
-            self.raft.follow_founding(server, raft)?;
-            if self.raft.commit() > self.model.applied() {
-                self.committed_at.push(now);
-                self.model.start_with(state.clone());
-            }
+        let has_founded = self.initial_state.is_some() && self.raft.follow_founding(server, raft)?;
+        if has_founded && let Some(unraised) = &self.unraised_state {
+            // The founder's clock sets the first index. The founder may follow one that crashed before its first write.
+            let min_index = Index(agent.store().restored_at().0.saturating_sub(1));
+            self.initial_state = Some(lictor_model::State::bootstrapped(unraised, min_index));
+            let has_repeated_values = self.model.has_repeated_values;
+            self.model = Model::default();
+            self.model.has_repeated_values = has_repeated_values;
+            self.committed_at.clear();
+        }
+        if let Some(state) = &self.initial_state
+            && self.raft.commit() > self.model.applied()
+        {
+            self.committed_at.push(now);
+            self.model.start_with(state.clone());
         }
         let fresh = match has_started {
             true => self.raft.started(server, &status, raft)?,

@@ -18,7 +18,7 @@ use super::client::{Clients, Step, Traffic, Turn};
 use super::imports::contents;
 use super::{Built, Kind, Workload, json, read, upgrade};
 use crate::check::bootstrap::{Bootstrap, SAVED_KEY};
-use crate::check::{CheckOutcome, Checker};
+use crate::check::{CheckOutcome, Checker, restores};
 use crate::event_log::name;
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
@@ -51,17 +51,18 @@ struct Settings {
     corrected_ms: u64,
     /// An index that all new indexes must exceed.
     min_index: u32,
+    /// Whether the operator omits `min_index`, so that the founder continues at its time of day.
+    follows_clock: bool,
 }
 
 impl Settings {
     fn draw(rng: &mut Rng) -> Self {
         let choices = [Given::Right, Given::Right, Given::Nothing, Given::Nothing, Given::Wrong];
         let count = if rng.one_in(3) { 0 } else { 5 };
-        Self {
-            given: (0..count).map(|_| *rng.pick(&choices)).collect(),
-            corrected_ms: rng.between(100, 4_000),
-            min_index: *rng.pick(&[0, 0, 500, 1 << 30]),
-        }
+        let given = (0..count).map(|_| *rng.pick(&choices)).collect();
+        let corrected_ms = rng.between(100, 4_000);
+        let min_index = *rng.pick(&[None, Some(0), Some(500), Some(1 << 30)]);
+        Self { given, corrected_ms, min_index: min_index.unwrap_or_default(), follows_clock: min_index.is_none() }
     }
 }
 
@@ -120,10 +121,11 @@ fn draw_store(rng: &mut Rng) -> Store {
 }
 
 /// Runs `lictor snapshot bootstrap` on a stopped host. A first attempt may end in a power loss.
-fn run_command(world: &mut World, host: usize, store: &Store, options: Options) -> CheckOutcome {
+fn run_command(world: &mut World, host: usize, store: &Store, options: &Options) -> CheckOutcome {
     let target = &mut world.hosts[host];
     for is_interrupted in [target.disk_rng.one_in(3), false] {
-        let mut ops: Vec<FileOp> = bootstrap::prepare(&mut target.disk, store.clone(), store.kv_len() as u64, options)
+        let checksum = store.kv_len() as u64;
+        let mut ops: Vec<FileOp> = bootstrap::prepare(&mut target.disk, store.clone(), checksum, options.clone())
             .map_err(|why| {
                 violation!("bootstrap/repeatable", [Host(host)], "{} refused a snapshot: {why}", name(host))
             })?
@@ -151,16 +153,20 @@ impl Workload for Operator {
     fn prepare(&mut self, world: &mut World) -> CheckOutcome {
         let saved = draw_store(&mut world.rng(KIND.key, 0));
         let mut options = Options::default();
-        options.min_index = Index(self.settings.min_index.into());
-        world.record.initial_state = Some(State::bootstrapped(&State::of(&saved), options.min_index));
+        options.min_index = (!self.settings.follows_clock).then(|| Index(self.settings.min_index.into()));
+        options.datacenter = Some(world.hosts[0].config.datacenter.clone());
+        let prepared = State::bootstrapped(&State::of(&saved), options.min_index.unwrap_or_default());
+        world.record.unraised_state = self.settings.follows_clock.then(|| prepared.clone());
+        world.record.initial_state = Some(prepared);
         for (host, given) in self.settings.given.iter().enumerate() {
             match given {
-                Given::Right => run_command(world, host, &saved, options)?,
+                Given::Right => run_command(world, host, &saved, &options)?,
                 Given::Nothing => self.counts.skipped += 1,
                 Given::Wrong => {
                     self.counts.corrected += 1;
-                    run_command(world, host, &Store::default(), options)?;
+                    run_command(world, host, &Store::default(), &options)?;
                     let saved = saved.clone();
+                    let options = options.clone();
                     let after = Duration::from_millis(self.settings.corrected_ms.min(world.plan.fault_ms));
                     world.schedule(
                         after,
@@ -171,7 +177,7 @@ impl Workload for Operator {
                                 return Ok(());
                             }
                             world.stop_host(host, false)?;
-                            run_command(world, host, &saved, options)?;
+                            run_command(world, host, &saved, &options)?;
                             world.start_host(host)
                         },
                     );
@@ -181,9 +187,11 @@ impl Workload for Operator {
         Ok(())
     }
 
-    fn handle_notice(&mut self, _: &mut World, _: usize, notice: &Notice) -> CheckOutcome {
-        if let Notice::Servers(ServerEvent::Bootstrapped { .. }) = notice {
-            self.counts.repeated += u64::from(std::mem::replace(&mut self.is_founded, true));
+    fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        let Notice::Servers(ServerEvent::Bootstrapped { .. }) = notice else { return Ok(()) };
+        self.counts.repeated += u64::from(std::mem::replace(&mut self.is_founded, true));
+        if let Some(agent) = world.agent(host).filter(|_| self.settings.follows_clock) {
+            restores::check_follows_clock(world, agent.store().restored_at())?;
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use lictor_core::time::Duration;
 use uuid::Uuid;
 
 use super::client::Step;
+use crate::check::restores;
 use crate::check::snapshot::check_image;
 use crate::kernel::{Answer, Phase, World};
 
@@ -44,7 +45,7 @@ pub(super) enum Progress {
     Retry(Transfer),
     Saved(Bytes),
     Restored,
-    /// A download failed, or another restore has displaced an upload.
+    /// A download failed, another restore has displaced an upload, or the leader has refused another cluster's image.
     Interrupted,
     /// The servers rejected the image with this text.
     Malformed(String),
@@ -91,10 +92,17 @@ impl Transfer {
                     return Ok(Progress::Saved(image.into()));
                 }
             }
+            (None, Answer::Reply(Err(Error::Invalid(why)))) if why.starts_with(snapshot::FOREIGN_SNAPSHOT) => {
+                restores::check_refused(self.id, &self.chunks)?;
+                return Ok(Progress::Interrupted);
+            }
             (Some(_), _) | (_, Answer::Reply(Err(Error::RestoreInterrupted | Error::Invalid(_)))) => {
                 return Ok(Progress::Interrupted);
             }
-            (_, Answer::Reply(Ok(_))) if self.next as usize == self.chunks.len() => return Ok(Progress::Restored),
+            (_, Answer::Reply(Ok(_))) if self.next as usize == self.chunks.len() => {
+                restores::check_restored(world, self.id, &self.chunks)?;
+                return Ok(Progress::Restored);
+            }
             (_, Answer::Reply(Ok(_))) => {}
             (_, Answer::Reply(Err(Error::MalformedImage(why)))) => return Ok(Progress::Malformed(why)),
             _ => return Ok(Progress::Retry(self)),

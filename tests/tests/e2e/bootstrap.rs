@@ -137,6 +137,32 @@ fn snapshot_is_refused_if_consul_has_run_since() {
 }
 
 #[test]
+fn another_datacenters_snapshot_needs_an_option() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let source = Agent::start(&["-dev", "-datacenter=dc2"]);
+    source.wait_for_leader();
+    save(&source, root, "saved");
+
+    bootstrap(root, "s1", &["saved"]).unwrap();
+    let mut refused = Process::agent(&server_of(1, "s1", root));
+    assert!(!refused.wait().success());
+    until("the remedy is shown", || refused.output().contains("-from-datacenter=dc2").then_some(()));
+    assert!(bootstrap(root, "s1", &["-from-datacenter=dc3", "saved"]).unwrap_err().contains(r#"datacenter "dc2""#));
+    bootstrap(root, "s1", &["-from-datacenter=dc2", "saved"]).unwrap();
+    assert_owner(&Agent::start(&server_of(1, "s1", root)), "saved");
+
+    // Consul's format has no name, so the node ID in the directory decides.
+    let nameless = root.join("nameless").display().to_string();
+    assert_eq!(super::operator::run(&source, &["snapshot", "save", "-format=consul", &nameless]).0, 0);
+    std::fs::create_dir(root.join("s2")).unwrap();
+    std::fs::write(root.join("s2/node-id"), "47f9552f-3837-4775-8720-82689d563411").unwrap();
+    assert!(bootstrap(root, "s2", &["nameless"]).unwrap_err().contains("no node with this server's ID"));
+    assert!(!root.join("s2/agent").exists());
+    bootstrap(root, "s2", &["-from-datacenter=dc2", "nameless"]).unwrap();
+}
+
+#[test]
 fn bad_input_prepares_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();

@@ -73,6 +73,10 @@ fn datacenters_cooperate_and_survive_each_others_outage() {
         copy.wait_for_leader();
         assert_eq!(run(&copy, &["snapshot", "restore", &saved]).0, 0);
         assert_eq!(copy.get(&format!("/v1/kv/{key}?raw")).text(), value);
+
+        let wrong = if datacenter == "dc1" { "-datacenter=dc2" } else { "-datacenter=dc1" };
+        let (status, _, refusal) = run(asker, &["snapshot", "restore", wrong, &saved]);
+        assert!(status == 1 && refusal.contains(&format!("-from-datacenter={datacenter}")), "{refusal}");
     }
 
     let index = asker.get("/v1/kv/k?dc=dc2").header("x-consul-index").expect("an index").to_owned();

@@ -79,7 +79,7 @@ fn client_agent_follows_a_rebuilt_cluster_that_gets_the_old_id() {
     lost.end(Signal::KILL);
 
     let rebuilt = found(&options("rebuilt"), "empty");
-    assert_eq!(rebuilt.ask("PUT", "/v1/snapshot", &snapshot).status, 200);
+    assert_eq!(rebuilt.ask("PUT", "/v1/snapshot?from-datacenter=dc1", &snapshot).status, 200);
     assert_refused(&agent, &rebuilt);
     wait_for_status(&rebuilt, &format!("-datacenter-id={id}"));
     rebuilt.end(Signal::TERM);

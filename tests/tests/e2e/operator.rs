@@ -73,7 +73,8 @@ fn a_snapshot_of_one_cluster_restores_another() {
         two.put(&format!("/v1/kv/own/{n}"), b"to be replaced");
     }
     let before = two.get("/v1/kv/?recurse").index();
-    restore(&two, &archive);
+    assert_eq!(two.ask("PUT", "/v1/snapshot", &archive).status, 409);
+    assert_eq!(two.ask("PUT", "/v1/snapshot?from-datacenter=dc1", &archive).status, 200);
     assert_eq!(dump(&two), saved);
     for gone in ["deleted", "tree/a", "own/0", "later"] {
         assert_eq!(two.get(&format!("/v1/kv/{gone}")).status, 404, "{gone}");

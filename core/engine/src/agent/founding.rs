@@ -10,14 +10,16 @@ use crate::id::WriteSeq;
 use crate::identity::{Event, LogId, LogOrigin, SnapshotId};
 use crate::io::{Notice, ServerEvent};
 use crate::raft::{Configuration, SnapshotMeta};
-use crate::recovery::bootstrap::{self, Header};
-use crate::state::store::{Store, StoreChange};
+use crate::recovery::bootstrap::{self, Conditions, Header};
+use crate::state::store::{Store, StoreChange, index_at};
 
 /// The content of the bootstrap file, which a server keeps until its first log write is durable.
 #[derive(Debug)]
 pub(super) struct InitialSnapshot {
     pub(super) id: SnapshotId,
     store: Store,
+    /// Whether the index of `store` must still be raised to the time of day.
+    follows_clock: bool,
     /// The cluster that this server founds as soon as the snapshot is durable.
     pub(super) founding: Option<(SnapshotMeta, LogId)>,
     /// Whether a cluster with other data has been reported.
@@ -26,9 +28,12 @@ pub(super) struct InitialSnapshot {
 
 impl Agent {
     /// Takes over the bootstrap file at startup. `content` is `None` if the file has already been used.
-    pub(super) fn restore_bootstrap_file(&mut self, content: Option<(Header, Store)>) {
-        let Some((Header { snapshot: id, datacenter }, store)) = content else { return self.remove_bootstrap_file() };
-        self.initial_snapshot = Some(Box::new(InitialSnapshot { id, store, founding: None, has_refused: false }));
+    pub(super) fn restore_bootstrap_file(&mut self, content: Option<(Header, Conditions, Store)>) {
+        let Some((Header { snapshot: id, datacenter }, Conditions { follows_clock, .. }, store)) = content else {
+            return self.remove_bootstrap_file();
+        };
+        let initial = InitialSnapshot { id, store, follows_clock, founding: None, has_refused: false };
+        self.initial_snapshot = Some(Box::new(initial));
         self.membership.show_initial_snapshot(&self.cx, Some(id));
         if let Some(datacenter) = datacenter {
             self.membership.adopt_datacenter(datacenter);
@@ -44,6 +49,14 @@ impl Agent {
     /// Founds a cluster of these members.
     pub(super) fn begin_founding(&mut self, configuration: Configuration, log: LogId) {
         if let Some(initial) = self.initial_snapshot.as_mut().filter(|_| self.raft.is_blank()) {
+            // The lost cluster may have issued fencing tokens after the snapshot was saved.
+            if std::mem::take(&mut initial.follows_clock)
+                && let Some(time_of_day) = self.cx.config.time_of_day(self.cx.now)
+                && let id = bootstrap::restore_id(initial.id.checksum)
+                && let Some(raised) = Store::bootstrapped(id, initial.store.clone(), index_at(time_of_day))
+            {
+                initial.store = raised;
+            }
             initial.founding = Some((bootstrap::first_snapshot(configuration), log));
             self.poll_founding();
         } else if self.raft.bootstrap(self.cx.now, configuration) {

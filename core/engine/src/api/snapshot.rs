@@ -35,7 +35,8 @@ pub enum Request {
     Restore {
         /// A unique ID that distinguishes this restore from concurrent restores. If the ID belongs to the last
         /// completed restore, the step is a repeat and has no effect. An ID from [`conditional_id`] also prevents this
-        /// restore from overwriting a newer restore. An ID from [`forced_id`] overrides the quota as well.
+        /// restore from overwriting a newer restore, or another cluster's data. An ID from [`forced_id`] overrides the
+        /// quota, and one from [`foreign_id`] accepts another cluster's snapshot.
         id: Uuid,
         /// The step to perform.
         step: Step,
@@ -47,7 +48,8 @@ pub enum Request {
 const GENERATION_MASK: u64 = (1 << 62) - 1;
 
 /// Returns an ID for a conditional restore. Such a restore fails if another restore has completed after the index
-/// `generation`. Ordinary writes do not make it fail.
+/// `generation`. Ordinary writes do not make it fail. It also fails if another cluster's snapshot would replace data.
+/// If the snapshot comes from another log, the indexes continue at the time of day (see [`Step::Rebuild`]).
 ///
 /// Pass the index of any earlier read as `generation`. The index is embedded in the ID, so every step of the restore
 /// carries it, even a delayed duplicate.
@@ -78,6 +80,66 @@ pub(crate) fn is_forced(id: Uuid) -> bool {
     generation_of(id).is_some() && id.as_fields().0 == FORCED
 }
 
+/// The first 32 bits of the ID of a restore that accepts another cluster's snapshot.
+const FOREIGN: u32 = u32::from_be_bytes(*b"FRGN");
+
+/// The next 16 bits of the ID of a forced restore that also accepts another cluster's snapshot.
+const FORCED_FOREIGN: u16 = u16::from_be_bytes(*b"FG");
+
+/// Returns an ID like [`conditional_id`] or [`forced_id`], for a restore that may replace data with another cluster's
+/// snapshot. The choice is part of the ID, so that every protocol version can carry it.
+#[must_use]
+pub fn foreign_id(generation: Index, random: u32, is_forced: bool) -> Uuid {
+    let head = if is_forced {
+        u64::from(FORCED) << 32 | u64::from(FORCED_FOREIGN) << 16 | u64::from(random & 0xffff)
+    } else {
+        u64::from(FOREIGN) << 32 | u64::from(random)
+    };
+    conditional_id(generation, head)
+}
+
+/// Returns whether the restore `id` may replace data with another cluster's snapshot.
+#[must_use]
+pub fn accepts_foreign(id: Uuid) -> bool {
+    let (first, second, ..) = id.as_fields();
+    let is_confirmed = first == FOREIGN || first == FORCED && second == FORCED_FOREIGN;
+    is_confirmed || generation_of(id).is_none()
+}
+
+/// The start of the [`Error::Invalid`](super::Error::Invalid) that refuses another cluster's snapshot.
+pub const FOREIGN_SNAPSHOT: &str = "refusing another cluster's snapshot";
+
+/// The datacenter that saved a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The datacenter's name.
+    pub datacenter: String,
+    /// The datacenter's ID, unless its servers had not agreed on one yet.
+    pub id: Option<Uuid>,
+}
+
+impl Origin {
+    /// Checks the name that an operator has passed as `from-datacenter`.
+    ///
+    /// # Errors
+    /// Fails if the snapshot comes from a datacenter with another name.
+    pub fn check_name(&self, expected: &str) -> Result<(), String> {
+        if self.datacenter.eq_ignore_ascii_case(expected) {
+            return Ok(());
+        }
+        Err(format!(
+            "{FOREIGN_SNAPSHOT}: it was saved by {self}, but from-datacenter is {expected:?}. Check the file name"
+        ))
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "datacenter {:?}", self.datacenter)?;
+        self.id.map_or(Ok(()), |id| write!(f, " (ID {id})"))
+    }
+}
+
 /// One step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
@@ -95,6 +157,14 @@ pub enum Step {
     },
     /// Aborts the restore and discards its chunks.
     Abort,
+    /// Completes the restore like `Finish`, and skips indexes. The leader proposes this step instead of `Finish` if the
+    /// snapshot comes from another log. That log may have issued fencing tokens after the snapshot was saved.
+    Rebuild {
+        /// The total number of chunks.
+        pieces: u32,
+        /// The index that the restore's index must exceed: the leader's time of day in microseconds.
+        min_index: Index,
+    },
 }
 
 /// A chunk of a snapshot that another agent is downloading.

@@ -4,7 +4,7 @@
 //! state as the snapshot of the log's first entry, and the other servers receive it like any snapshot. The log therefore
 //! has no position at which the store is empty. Each server deletes the file after its first log write.
 //!
-//! The file is an [image](mod@image) of the store, with a `Header` as its metadata.
+//! The file is an [image](mod@image) of the store, with a `Header` and `Conditions` as its metadata.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,13 +30,18 @@ const FIRST: Position = Position { index: Index(1), term: Term(1) };
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The operator's choices for a bootstrap.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
     /// The ID of the lost cluster, whose client agents and remote datacenters shall accept the new cluster.
     pub datacenter_id: Option<Uuid>,
-    /// An index that all new indexes must exceed, because clients have seen it since the snapshot was saved.
-    pub min_index: Index,
+    /// An index that all new indexes must exceed, because clients have seen it since the snapshot was saved. Without it,
+    /// the founder continues at its time of day in microseconds.
+    pub min_index: Option<Index>,
+    /// The name of the datacenter that saved the snapshot. A server of another datacenter refuses to start.
+    pub datacenter: Option<String>,
+    /// The ID of the datacenter that saved the snapshot. The new cluster regards its snapshots as its own.
+    pub saved_by: Option<Uuid>,
 }
 
 /// The reason why a data directory cannot be bootstrapped. No file has been changed.
@@ -64,6 +69,22 @@ pub(crate) struct Header {
     pub(crate) datacenter: Option<Uuid>,
 }
 
+/// The metadata that follows the [`Header`]. Files of releases before 0.8.0 have the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Conditions {
+    /// The name that the server's datacenter must have.
+    pub(crate) datacenter: Option<String>,
+    /// Whether the founder raises the index to its time of day.
+    pub(crate) follows_clock: bool,
+}
+
+/// Decodes the metadata of a bootstrap file.
+fn decode_meta(meta: &[u8]) -> Option<(Header, Conditions)> {
+    let (header, length) = wire::decode_prefix(meta).ok()?;
+    let conditions = if length == meta.len() { Conditions::default() } else { wire::decode(&meta[length..]).ok()? };
+    Some((header, conditions))
+}
+
 /// Returns the operations that write the bootstrap file, or replace an unused one. `saved` is the snapshot's store.
 /// `checksum` identifies the snapshot, and must be the same on each server.
 ///
@@ -71,7 +92,7 @@ pub(crate) struct Header {
 /// Fails if the directory cannot be read or belongs to a cluster, or if an index is too large.
 pub fn prepare<F: Files>(
     files: &mut F,
-    saved: Store,
+    mut saved: Store,
     checksum: u64,
     options: Options,
 ) -> Result<impl Iterator<Item = FileOp> + use<F>, Refusal<F::Error>> {
@@ -79,11 +100,14 @@ pub fn prepare<F: Files>(
     if names.agent.contains(&format!("{FOLDER}{PROMISE_FILE}")) || has_log(files, &names).map_err(Refusal::Files)? {
         return Err(Refusal::HasCluster);
     }
-    let store = Store::bootstrapped(Uuid::from_u64_pair(0, checksum), saved, options.min_index)
+    saved.add_ancestors(options.saved_by);
+    let store = Store::bootstrapped(restore_id(checksum), saved, options.min_index.unwrap_or_default())
         .ok_or(Refusal::IndexTooLarge)?;
     let snapshot = SnapshotId { checksum, index: store.visible_index() };
     let header = Header { snapshot, datacenter: options.datacenter_id };
-    let mut encoder = image::Encoder::new(wire::encode(&header).into(), store, CHUNK_BYTES);
+    let conditions = Conditions { datacenter: options.datacenter, follows_clock: options.min_index.is_none() };
+    let meta = [wire::encode(&header), wire::encode(&conditions)].concat();
+    let mut encoder = image::Encoder::new(meta.into(), store, CHUNK_BYTES);
     let draft = || format!("{FILE}{UNFINISHED}");
     let mut size = 0;
     let writes = std::iter::from_fn(move || {
@@ -94,6 +118,11 @@ pub fn prepare<F: Files>(
     });
     let rename = FileOp::Rename { file: draft(), to: FILE.to_owned() };
     Ok([FileOp::Remove { file: draft() }].into_iter().chain(writes).chain([rename]))
+}
+
+/// Returns the ID of the restore that a cluster's first entry stands for.
+pub(crate) const fn restore_id(checksum: u64) -> Uuid {
+    Uuid::from_u64_pair(0, checksum)
 }
 
 /// Returns the metadata of the snapshot with which `configuration` founds a cluster.
@@ -142,7 +171,7 @@ pub(super) fn read<F: Files>(
     };
     files.read(FILE, &mut take).map_err(Failure::Files)?;
     let (header, store) = fed.and_then(|()| decoder.finish()).map_err(|problem| damaged(problem.into()))?;
-    if wire::decode::<Header>(&header).is_err() || store.index() != FIRST.index {
+    if decode_meta(&header).is_none() || store.index() != FIRST.index {
         return Err(damaged(Damaged::Meta));
     }
     recovered.files.insert(FILE.to_owned(), header);
@@ -156,10 +185,20 @@ impl Recovered {
         self.files.get(FILE).is_some_and(|header| !header.is_empty())
     }
 
+    /// Checks that a server of the datacenter `own` may use the bootstrap file.
+    pub(super) fn check_bootstrap_datacenter(&self, own: &str) -> Result<(), String> {
+        let saved_in = self.files.get(FILE).and_then(|meta| decode_meta(meta)?.1.datacenter);
+        let Some(other) = saved_in.filter(|name| name != own) else { return Ok(()) };
+        Err(format!(
+            "{FILE} holds a snapshot of datacenter {other:?}, but this server's datacenter is {own:?}. Repeat `lictor \
+             snapshot bootstrap` with the right file. To clone or rename a datacenter, add -from-datacenter={other}"
+        ))
+    }
+
     /// Takes the content of an unused bootstrap file.
-    pub(crate) fn take_bootstrap(&mut self) -> Option<(Header, Store)> {
-        let header = wire::decode(self.files.get(FILE)?).ok()?;
-        Some((header, self.snapshot.take()?.store))
+    pub(crate) fn take_bootstrap(&mut self) -> Option<(Header, Conditions, Store)> {
+        let (header, conditions) = decode_meta(self.files.get(FILE)?)?;
+        Some((header, conditions, self.snapshot.take()?.store))
     }
 }
 
@@ -170,6 +209,8 @@ mod tests {
     #[test]
     fn header_format_is_stable() {
         let header = Header { snapshot: SnapshotId { checksum: 7, index: Index(9) }, datacenter: None };
-        assert_eq!(wire::decode::<Header>(&[7, 9, 0]).ok(), Some(header));
+        assert_eq!(decode_meta(&[7, 9, 0]), Some((header, Conditions::default())));
+        let conditions = Conditions { datacenter: Some("a".to_owned()), follows_clock: true };
+        assert_eq!(decode_meta(&[7, 9, 0, 1, 1, b'a', 1]), Some((header, conditions)));
     }
 }

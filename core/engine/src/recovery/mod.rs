@@ -186,7 +186,8 @@ impl Recovered {
             _ if !config.server => "start this agent as a server",
             _ if self.forced.is_some() => "remove raft/peers.json",
             Some(members) if !members.voters().eq([config.id]) => "use bootstrap_expect instead of a list of voters",
-            _ => return Ok(()),
+            _ if config.settings.dev_mode => return Ok(()),
+            _ => return self.check_bootstrap_datacenter(&config.datacenter),
         };
         let file = bootstrap::FILE;
         Err(format!("{file} holds a snapshot for a new cluster: {remedy}, or remove {file}"))

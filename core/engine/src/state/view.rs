@@ -321,11 +321,14 @@ impl View {
             configuration: Configuration::clone(configuration),
             configuration_index: *configuration_index,
         };
-        crate::state::snapshot::image(
-            &meta,
-            authorize::exportable(&self.config, &self.store),
-            self.config.snapshots.piece_bytes,
-        )
+        let store = authorize::exportable(&self.config, &self.store);
+        crate::state::snapshot::Encoder::with_origin(&meta, &self.origin(), store, self.config.snapshots.piece_bytes)
+            .into_image(meta.position)
+    }
+
+    /// Returns the name and the ID of this datacenter, as its snapshots record them.
+    pub(crate) fn origin(&self) -> snapshot::Origin {
+        snapshot::Origin { datacenter: self.config.datacenter.clone(), id: self.identity().datacenter_id }
     }
 
     /// Returns the leader's address. An outdated view never reports this server as the leader, because the server may

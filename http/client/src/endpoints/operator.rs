@@ -96,19 +96,42 @@ impl Operator<'_> {
     /// Replaces the cluster's state with the contents of a snapshot archive. `length` is the archive's size, if it is
     /// known.
     ///
+    /// Another cluster's snapshot is refused with status 409, unless this cluster is empty.
+    ///
     /// If the archive is a Consul snapshot, the result describes any data that the agent could not import.
     pub async fn restore_snapshot(self, archive: Body, length: Option<u64>) -> Result<Option<String>> {
-        self.restore(archive, length, false).await
+        self.restore(archive, length, None, false).await
     }
 
     /// Restores a snapshot like [`restore_snapshot`](Self::restore_snapshot), even if it exceeds the servers' quota for
     /// stored data. The servers may then run out of memory.
     pub async fn force_restore_snapshot(self, archive: Body, length: Option<u64>) -> Result<Option<String>> {
-        self.restore(archive, length, true).await
+        self.restore(archive, length, None, true).await
     }
 
-    async fn restore(self, archive: Body, length: Option<u64>, is_forced: bool) -> Result<Option<String>> {
+    /// Restores a snapshot like [`restore_snapshot`](Self::restore_snapshot), even if another cluster has saved it.
+    /// `datacenter` is the name of that cluster's datacenter. `is_forced` also overrides the quota.
+    pub async fn restore_snapshot_from(
+        self,
+        datacenter: &str,
+        archive: Body,
+        length: Option<u64>,
+        is_forced: bool,
+    ) -> Result<Option<String>> {
+        self.restore(archive, length, Some(datacenter), is_forced).await
+    }
+
+    async fn restore(
+        self,
+        archive: Body,
+        length: Option<u64>,
+        from_datacenter: Option<&str>,
+        is_forced: bool,
+    ) -> Result<Option<String>> {
         let mut request = self.0.put("snapshot");
+        if let Some(name) = from_datacenter {
+            request = request.param("from-datacenter", name);
+        }
         if is_forced {
             request = request.param("force", "true");
         }

@@ -4,6 +4,7 @@
 //! restore, the archive is spooled to a file and fully verified before any of it reaches the cluster.
 
 mod fetch;
+mod origin;
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek as _, Write};
@@ -15,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use lictor_core::api::snapshot::{Image, Request, Step, conditional_id, forced_id};
+use lictor_core::api::snapshot::{Image, Request, Step, conditional_id, forced_id, foreign_id};
 use lictor_core::api::{self, Call, Consistency, Error, Read, ReadOptions, Reply, Response, kv, session, status};
 use lictor_core::id::{Index, Term};
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -93,12 +94,21 @@ pub(super) async fn send_archive(exchange: Exchange<'_>, limits: &Limits) -> Res
     let read = exchange.params.read_at_once().map_err(Refusal::into_response)?;
     let permit = limits.save().map_err(Refusal::into_response)?;
     let saving = exchange.call(Request::Save { read: read.clone() });
-    let state = match call.call(saving.clone()).await {
-        Ok(Response::Snapshot(Read { meta, value })) => Read { meta, value: State::Own(value) },
-        Err(elsewhere @ Error::NoStateHere(_)) => fetch(&saving, &read, elsewhere, limits, call).await?,
-        reply => return Err(response::unexpected(reply)),
-    };
-    Ok(send(state, limits, permit))
+    Ok(send(current_state(&saving, &read, limits, call).await?, limits, permit))
+}
+
+/// Takes a snapshot of this server's state, or downloads one. `template` selects the token and the datacenter.
+async fn current_state(
+    template: &Call,
+    read: &ReadOptions,
+    limits: &Limits,
+    call: &Backend,
+) -> Result<Read<State>, HttpResponse> {
+    match call.call(Call { request: Request::Save { read: read.clone() }.into(), ..template.clone() }).await {
+        Ok(Response::Snapshot(Read { meta, value })) => Ok(Read { meta, value: State::Own(value) }),
+        Err(elsewhere @ Error::NoStateHere(_)) => fetch(template, read, elsewhere, limits, call).await,
+        reply => Err(response::unexpected(reply)),
+    }
 }
 
 pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> Result<HttpResponse, HttpResponse> {
@@ -112,7 +122,8 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
         call.call(known).await.map_err(|error| response::failed(&error))?;
     }
     let generation = exchange.params.number("generation").map_err(Refusal::into_response)?.map(Index);
-    let is_forced = exchange.params.text("force").is_some_and(|value| !matches!(&*value, "false" | "0"));
+    let is_forced = exchange.params.text("force").is_some() && exchange.params.has("force");
+    let from_datacenter = exchange.params.text("from-datacenter").map(std::borrow::Cow::into_owned);
     let _permit = limits.restore().map_err(Refusal::into_response)?;
     let client = Arc::clone(exchange.client);
     let file = spool(exchange.body, exchange.announced, limits).await?;
@@ -127,15 +138,16 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
         }
         _ => call.submit(next),
     });
-    Ok(restore_file(file, limits, RestoreOptions { generation, is_forced }, template, &call).await)
+    Ok(restore_file(file, limits, RestoreOptions { generation, is_forced, from_datacenter }, template, &call).await)
 }
 
 /// The parameters of a restore.
-#[derive(Clone, Copy)]
 struct RestoreOptions {
     generation: Option<Index>,
     /// Whether the restore may exceed the quota for stored data.
     is_forced: bool,
+    /// The datacenter whose snapshot may replace this cluster's data.
+    from_datacenter: Option<String>,
 }
 
 /// A guard that aborts a restore when dropped, unless the guard has been disarmed.
@@ -344,7 +356,14 @@ async fn restore_file(
             Err(error) => return response::failed(&error),
         },
     };
+    let file = match origin::check(file, options.from_datacenter.as_deref(), limits, &template, call).await {
+        Ok(file) => file,
+        Err(response) => return response,
+    };
     let id = match random_id() {
+        Ok(random) if options.from_datacenter.is_some() => {
+            foreign_id(generation, random.as_fields().0, options.is_forced)
+        }
         Ok(random) if options.is_forced => forced_id(generation, random.as_fields().0),
         Ok(random) => conditional_id(generation, random.as_u64_pair().0),
         Err(error) => return refused(&archive::Error::Io(error)),

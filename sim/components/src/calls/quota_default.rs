@@ -125,7 +125,7 @@ fn restore(cluster: &mut Cluster, protocol: Protocol, keys: u64, is_forced: bool
     let chunks = image.chunks(30_000).map(Bytes::copy_from_slice);
 
     let generation = cluster.agents[0].store().restored_at();
-    let id = if is_forced { snapshot::forced_id(generation, 7) } else { snapshot::conditional_id(generation, 7) };
+    let id = snapshot::foreign_id(generation, 7, is_forced);
     let finish = Step::Finish { pieces: chunks.len() as u32 };
     for step in (0..).zip(chunks).map(|(number, bytes)| Step::Piece { number, bytes }).chain([finish]) {
         if is_refused(cluster, 0, snapshot::Request::Restore { id, step })? {

@@ -39,6 +39,16 @@ impl State {
         self.restores.upload.as_ref().map(|upload| (upload.id, upload.chunks))
     }
 
+    /// Returns the ID of the last completed restore.
+    pub const fn last_restore(&self) -> Option<Uuid> {
+        self.restores.completed
+    }
+
+    /// Returns whether another cluster's snapshot needs a confirmation because of keys, sessions or prepared queries.
+    pub fn has_data(&self) -> bool {
+        !self.keys.is_empty() || !self.sessions.is_empty() || !self.queries.is_empty()
+    }
+
     pub(super) fn continue_restore(
         &mut self,
         id: Uuid,
@@ -61,12 +71,17 @@ impl State {
             (Step::Piece { number, bytes }, Some(own)) if own.chunks == *number => {
                 self.add_chunk(id, number + 1, bytes, own.decoder.clone())?;
             }
-            (Step::Finish { pieces }, Some(own)) if own.chunks == *pieces => {
+            (Step::Finish { pieces } | Step::Rebuild { pieces, .. }, Some(own)) if own.chunks == *pieces => {
                 self.restores.upload = None;
-                self.restore(&load(&own.decoder.clone().finish().map_err(Error::MalformedImage)?));
+                let image = load(&own.decoder.clone().finish().map_err(Error::MalformedImage)?);
+                // A rebuilt cluster continues above every index that the lost cluster can have issued.
+                if let Step::Rebuild { min_index, .. } = step {
+                    self.shift = self.shift.max((min_index.0 + 1).saturating_sub(self.applied.0));
+                }
+                self.restore(&image);
                 self.restores.completed = Some(id);
             }
-            (Step::Finish { .. }, _) if is_completed => {}
+            (Step::Finish { .. } | Step::Rebuild { .. }, _) if is_completed => {}
             (Step::Abort, Some(_)) => self.restores.upload = None,
             (Step::Abort, None) => {}
             _ => return Err(Error::RestoreInterrupted),

@@ -75,6 +75,10 @@ impl<'a> Expected<'a> {
             }
             (Request::Prepared(request), Command::Prepared(logged)) => is_query_change(request, logged),
             (Request::History(request), Command::History(logged)) => is_history_change(request, logged),
+            (
+                Request::Snapshot(snapshot::Request::Restore { id, step: snapshot::Step::Finish { pieces } }),
+                Command::Restore { id: logged_id, step: snapshot::Step::Rebuild { pieces: logged, .. } },
+            ) => id == logged_id && pieces == logged,
             (Request::Snapshot(snapshot::Request::Restore { id, step }), _) => {
                 *command == Command::Restore { id: *id, step: step.clone() }
             }

@@ -11,7 +11,7 @@ mod damage;
 use bytes::Bytes;
 use lictor_core::api::acl::AgentToken;
 use lictor_core::api::catalog::{Deregistration, Filter};
-use lictor_core::api::snapshot::{Request as Snapshot, Step::Abort};
+use lictor_core::api::snapshot::{Request as Snapshot, Step::Abort, conditional_id, foreign_id};
 use lictor_core::api::{ReadOptions, Request, Response, acl, agent, catalog, kv, session};
 use lictor_core::id::{Index, Term};
 use lictor_core::protocol::Protocol;
@@ -102,10 +102,10 @@ impl Imports {
         let row = rng.below(3) as usize;
         let read = ReadOptions::default();
         match rng.below(20) {
-            0..8 => self.failure = self.failure.take().or(self.begin_import(rng).err()),
+            0..8 => self.failure = self.failure.take().or(self.begin_import(rng, state.index()).err()),
             8..10 if !self.saved.is_empty() => {
                 let image = rng.pick(&self.saved).clone();
-                self.begin_restore(rng, &image, None);
+                self.begin_restore(rng, state.index(), &image, None);
             }
             8..11 => self.transfer = Some(Transfer::save(rng, world)),
             11..13 => {
@@ -134,7 +134,7 @@ impl Imports {
         self.transfer.as_ref().map(Transfer::step)
     }
 
-    fn begin_import(&mut self, rng: &mut Rng) -> CheckOutcome {
+    fn begin_import(&mut self, rng: &mut Rng, generation: Index) -> CheckOutcome {
         let contents = contents::draw(rng);
         let mut shuffled = contents.clone();
         contents::shuffle(rng, &mut shuffled);
@@ -153,16 +153,23 @@ impl Imports {
             .map_err(|why| violation!("import/consistent-accepted", [], "the import of {contents:?} failed: {why}"))?;
         if !is_damaged {
             check_rows(&contents, &chunks.concat())?;
-            self.begin_restore(rng, &chunks.concat(), None);
+            self.begin_restore(rng, generation, &chunks.concat(), None);
         } else if let Some(damaged) = damage::draw(rng, &chunks) {
-            self.begin_restore(rng, &damaged.bytes, Some(damaged.error));
+            self.begin_restore(rng, generation, &damaged.bytes, Some(damaged.error));
         }
         Ok(())
     }
 
-    fn begin_restore(&mut self, rng: &mut Rng, image: &[u8], damage: Option<&'static str>) {
+    fn begin_restore(&mut self, rng: &mut Rng, generation: Index, image: &[u8], damage: Option<&'static str>) {
         let chunk_bytes = image.len().div_ceil(*rng.pick(&[1, 1, 2, 5]));
-        self.transfer = Some(Transfer::restore(rng.uuid(), &Bytes::copy_from_slice(image), chunk_bytes));
+        let random = rng.uuid();
+        let id = match random.as_fields().0 % 4 {
+            0 => random,
+            // The operator does not confirm the snapshot's origin.
+            1 => conditional_id(generation, random.as_u64_pair().0),
+            _ => foreign_id(generation, random.as_fields().0, false),
+        };
+        self.transfer = Some(Transfer::restore(id, &Bytes::copy_from_slice(image), chunk_bytes));
         self.damage = damage;
     }
 

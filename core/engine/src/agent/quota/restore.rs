@@ -33,7 +33,7 @@ pub(super) fn admit(
             memory_limit.map_or(Ok(()), |limit| check_memory(store, limit, id))
         }
         // The last step takes no further memory.
-        Step::Finish { .. } => check_quota(store, setting, quota_memory, id),
+        Step::Finish { .. } | Step::Rebuild { .. } => check_quota(store, setting, quota_memory, id),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A snapshot is an [`image`](mod@image) of the store that includes raft's [`SnapshotMeta`]. The same bytes are used
 //! for the file on a server's disk, for the transfer from a leader to a lagging follower, and for the archive returned
-//! by `GET /v1/snapshot`.
+//! by `GET /v1/snapshot`. In an archive, the [`Origin`] follows raft's metadata.
 //!
 //! # Format
 //!
@@ -26,7 +26,7 @@
 
 use bytes::Bytes;
 
-use crate::api::snapshot::Image;
+use crate::api::snapshot::{Image, Origin};
 use crate::disk::file::FileName;
 use crate::id::{Index, Term};
 use crate::peers::wire;
@@ -93,6 +93,17 @@ impl Encoder {
     pub fn new(meta: &SnapshotMeta, store: Store, piece_bytes: usize) -> Self {
         assert_eq!(meta.position.index, store.index(), "the snapshot's position must match the store's applied index");
         Self(image::Encoder::new(wire::encode(meta).into(), store, piece_bytes))
+    }
+
+    /// Creates an encoder like [`new`](Self::new), for an archive that records its origin.
+    pub(crate) fn with_origin(meta: &SnapshotMeta, origin: &Origin, store: Store, piece_bytes: usize) -> Self {
+        assert_eq!(meta.position.index, store.index(), "the snapshot's position must match the store's applied index");
+        Self(image::Encoder::new([wire::encode(meta), wire::encode(origin)].concat().into(), store, piece_bytes))
+    }
+
+    /// Returns an image whose chunks are encoded lazily. `position` is that of the snapshot's last entry.
+    pub(crate) fn into_image(self, position: Position) -> Image {
+        Image::new(position.index, position.term, move || Box::new(self.clone()))
     }
 
     /// Returns the next chunk, or `None` after the last chunk.
@@ -204,8 +215,12 @@ impl Decoder {
     /// # Errors
     /// Fails if the snapshot is incomplete or invalid, or if its metadata does not match its store.
     pub fn finish(self) -> Result<Snapshot, Damaged> {
-        let (meta, store) = self.image.finish()?;
-        let meta: SnapshotMeta = wire::decode(&meta).map_err(|_| Damaged::Meta)?;
+        let (bytes, store) = self.image.finish()?;
+        let (meta, length) = wire::decode_prefix::<SnapshotMeta>(&bytes).map_err(|_| Damaged::Meta)?;
+        let origin = &bytes[length..];
+        if !origin.is_empty() && wire::decode_prefix::<Origin>(origin).is_err() {
+            return Err(Damaged::Meta);
+        }
         if meta.position.index != store.index() {
             return Err(Damaged::Position { claimed: meta.position.index, found: store.index() });
         }
@@ -213,15 +228,13 @@ impl Decoder {
     }
 }
 
-/// Returns a snapshot for an operator to save. The chunks are encoded lazily, as they are read.
+/// Returns a snapshot that records no origin. The chunks are encoded lazily, as they are read.
 ///
 /// # Panics
 /// Panics if the store has not applied the log exactly up to `meta`'s position.
 #[must_use]
 pub fn image(meta: &SnapshotMeta, store: Store, piece_bytes: usize) -> Image {
-    let Position { index, term } = meta.position;
-    let encoder = Encoder::new(meta, store, piece_bytes);
-    Image::new(index, term, move || Box::new(encoder.clone()))
+    Encoder::new(meta, store, piece_bytes).into_image(meta.position)
 }
 
 #[cfg(test)]

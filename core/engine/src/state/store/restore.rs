@@ -17,12 +17,13 @@ use uuid::Uuid;
 
 use super::image::{Damaged, Decoder};
 use super::table::after;
-use super::{Applied, Store, StoreChange, legacy};
+use super::{Applied, Provenance, Store, StoreChange, legacy};
 use crate::api::snapshot::{Step, generation_of};
 use crate::api::storage::Sizes;
 use crate::api::{Error, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
+use crate::time::Duration;
 
 /// The upper limit for the index of a snapshot that is restored. Later writes get higher indexes, so the limit leaves
 /// room for them in 64 bits.
@@ -54,6 +55,12 @@ impl Candidate {
     /// Makes the decoder reject images from protocol versions newer than `newest`.
     pub fn limit(&mut self, newest: Protocol) {
         self.0.limit(newest);
+    }
+
+    /// Returns which cluster the image belongs to, judging by the chunks read so far.
+    #[must_use]
+    pub fn provenance(&self) -> Provenance {
+        Provenance::from_meta(self.0.meta()).with_rows_of(self.0.store())
     }
 
     /// Returns the decoded store after the whole image has been read.
@@ -164,6 +171,12 @@ impl fmt::Debug for Staging {
     }
 }
 
+/// Returns the index above which a rebuilt cluster continues at `time_of_day`. No cluster commits an entry per
+/// microsecond, so the result exceeds the lost cluster's indexes. It stays below 2^53 until the year 2255.
+pub(crate) fn index_at(time_of_day: Duration) -> Index {
+    Index(u64::try_from(time_of_day.as_micros()).unwrap_or(u64::MAX).min(MAX_INDEX.0 / 2))
+}
+
 impl Store {
     /// Returns the store without the results of forwarded writes and the chunks of an unfinished restore. A restore
     /// ignores both, and both can hold values that have been purged since.
@@ -179,7 +192,7 @@ impl Store {
         }
         let protocol = image.protocol.max(legacy::OLDEST_BOOTSTRAPPED);
         let mut store = Self { applied: Index(1), shift: min_index.0, protocol, ..Self::default() };
-        store.replace_with_image(id, image);
+        store.replace_with_image(id, image, min_index);
         Some(store)
     }
 
@@ -214,6 +227,12 @@ impl Store {
         self.staging.as_ref().filter(|staging| staging.id == id).map(|staging| staging.candidate.0.store())
     }
 
+    /// Returns which cluster the image of the restore `id` belongs to, if exactly `pieces` chunks have been uploaded.
+    pub(crate) fn staged_provenance(&self, id: Uuid, pieces: u32) -> Option<Provenance> {
+        let staging = self.staging.as_ref().filter(|staging| staging.id == id && staging.pieces() == pieces)?;
+        staging.candidate.0.is_complete().then(|| staging.candidate.provenance())
+    }
+
     /// Returns whether the image that is being restored contains key history.
     pub(crate) fn is_restoring_history(&self) -> bool {
         self.staging.as_ref().is_some_and(|staging| staging.candidate.0.store().has_history())
@@ -230,7 +249,8 @@ impl Store {
                 Err(Error::Invalid(OVERTAKEN.to_owned()))
             }
             Step::Piece { number, bytes } => self.stage(id, number, &bytes),
-            Step::Finish { pieces } => self.finish_restore(id, pieces, &mut changes),
+            Step::Finish { pieces } => self.finish_restore(id, pieces, Index(0), &mut changes),
+            Step::Rebuild { pieces, min_index } => self.finish_restore(id, pieces, min_index, &mut changes),
             Step::Abort => {
                 self.staging.take_if(|staging| staging.id == id);
                 Ok(())
@@ -262,7 +282,13 @@ impl Store {
         self.abort_if_damaged(staged)
     }
 
-    fn finish_restore(&mut self, id: Uuid, pieces: u32, changes: &mut Vec<StoreChange>) -> Result<(), Error> {
+    fn finish_restore(
+        &mut self,
+        id: Uuid,
+        pieces: u32,
+        min_index: Index,
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<(), Error> {
         let Some(staging) = self.staging.take_if(|staging| staging.id == id && staging.pieces() == pieces) else {
             // If this restore has already completed, the step is a retry.
             return if self.restored == Some(id) { Ok(()) } else { Err(Error::RestoreInterrupted) };
@@ -272,8 +298,10 @@ impl Store {
             staging.chunks_after(None).map(|(_, it)| it.len() as u64).sum::<u64>(),
             staging.uploaded_bytes()
         );
-        let image = Arc::unwrap_or_clone(staging.candidate).finish().map_err(Error::MalformedImage)?;
-        self.replace_with_image(id, image);
+        let origin = Provenance::from_meta(staging.candidate.0.meta()).origin;
+        let mut image = Arc::unwrap_or_clone(staging.candidate).finish().map_err(Error::MalformedImage)?;
+        image.add_ancestors(origin.and_then(|origin| origin.id));
+        self.replace_with_image(id, image, min_index.min(MAX_INDEX));
         changes.push(StoreChange::Everything);
         Ok(())
     }
@@ -288,7 +316,7 @@ impl Store {
 
     /// Replaces the store's contents with `image`, a store decoded from a snapshot. The position in the raft log does
     /// not change. [`crate::store`] explains how a restore affects the indexes that clients see.
-    fn replace_with_image(&mut self, id: Uuid, image: Self) {
+    fn replace_with_image(&mut self, id: Uuid, image: Self, min_index: Index) {
         self.suspend_quota_at_restore(&image);
         let image_index = image.visible_index();
         let Self {
@@ -296,6 +324,7 @@ impl Store {
             shift: _,
             restored_at: _,
             restored: _,
+            ancestors,
             staging: _,
             kv,
             history,
@@ -313,7 +342,11 @@ impl Store {
             quota_grace: _,
             predates_soft_limits: _,
         } = image;
-        self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
+        // Only a rebuild inherits. Otherwise, one confirmed restore would confirm all later ones from that cluster.
+        if legacy::records_ancestors(self.protocol) && !self.has_data() {
+            self.add_ancestors(ancestors);
+        }
+        self.shift = self.shift.max(image_index.max(min_index).next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();
         let former = std::mem::replace(&mut self.kv, kv.restored(at));
         if legacy::restore_keeps_lock_delays(self.protocol) {

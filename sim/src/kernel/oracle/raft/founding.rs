@@ -9,16 +9,15 @@ use lictor_core::raft::{Configuration, Entry, Payload, Raft};
 use super::Watcher;
 use super::mirror::Mark;
 use crate::event_log::name;
-use crate::kernel::CheckOutcome;
 use crate::require;
 
 impl Watcher {
-    /// Records the first entry if this server has just started a log from a snapshot.
-    pub(crate) fn follow_founding(&mut self, number: usize, raft: &Raft) -> CheckOutcome {
+    /// Records the first entry if this server has just started a log from a snapshot, and returns whether it has.
+    pub(crate) fn follow_founding(&mut self, number: usize, raft: &Raft) -> Result<bool, String> {
         let first = Index(1);
         if raft.log().base().index != first || raft.persisted_seq() > WriteSeq(0) || self.servers[number].base == first
         {
-            return Ok(());
+            return Ok(false);
         }
         require!(
             self.servers.iter().all(|server| server.log.is_empty()),
@@ -33,7 +32,7 @@ impl Watcher {
         self.committed_configurations = vec![(first, Arc::clone(raft.members()))];
         self.servers[number].push(&entry, Mark::of(&entry));
         self.servers[number].base = first;
-        Ok(())
+        Ok(true)
     }
 
     /// Returns whether a quorum has committed an entry.

@@ -164,13 +164,13 @@ impl Snapshots {
         &mut self,
         cx: &Context,
         store: &Store,
-        meta: impl FnOnce() -> SnapshotMeta,
+        meta: impl FnOnce() -> (SnapshotMeta, snapshot::Origin),
         (id, number): (Uuid, u32),
     ) -> Result<snapshot::Piece, Error> {
         if self.downloads.begins(id, number) {
-            let meta = meta();
+            let (meta, origin) = meta();
             let store = crate::state::authorize::exportable(&cx.config, store);
-            let encoder = Encoder::new(&meta, store, cx.config.snapshots.piece_bytes);
+            let encoder = Encoder::with_origin(&meta, &origin, store, cx.config.snapshots.piece_bytes);
             let gone = self.downloads.begin(cx.now, id, &meta, encoder)?;
             self.obsolete.extend(gone);
         }

@@ -144,6 +144,11 @@ impl Decoder {
         self.complete && self.failed.is_none()
     }
 
+    /// Returns the writer's metadata, which is empty before the first chunk.
+    pub(in crate::state::store) fn meta(&self) -> &[u8] {
+        &self.meta
+    }
+
     /// Returns a store with the rows read so far.
     pub(in crate::state::store) const fn store(&self) -> &Store {
         &self.store
@@ -282,6 +287,7 @@ impl Decoder {
             Kind::Quota => self.store.protocol >= Protocol::V12 && (Kind::Kv..next).contains(&last),
             Kind::KeptQuotaGrace => self.store.protocol >= Protocol::V13 && (Kind::Kv..Kind::Quota).contains(&last),
             Kind::SoftLimits => self.store.protocol >= Protocol::V13 && (Kind::Kv..next).contains(&last),
+            Kind::Ancestors => self.store.protocol >= Protocol::V15 && (Kind::Kv..next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -412,6 +418,7 @@ impl Decoder {
             Row::Quota { has_grace: true } => self.store.quota_grace = QuotaGrace::Undecided,
             Row::KeptQuotaGrace { is_kept: true } => self.store.quota_grace = QuotaGrace::Kept,
             Row::SoftLimits { only_warn } => self.store.predates_soft_limits = only_warn,
+            Row::Ancestors { ids } => self.store.add_ancestors(ids),
             Row::Quota { .. } | Row::KeptQuotaGrace { .. } => {}
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }

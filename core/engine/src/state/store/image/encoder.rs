@@ -78,6 +78,7 @@ pub(super) enum Next {
     Epochs(Option<usize>),
     Quota,
     SoftLimits,
+    Ancestors,
     End,
     Nothing,
 }
@@ -209,9 +210,11 @@ fn table_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
         Next::Epochs(after) => epoch_rows(store, *after, chunk),
         Next::Quota => quota_row(store, chunk),
         Next::SoftLimits if store.predates_soft_limits => {
-            chunk.fill_one(Row::SoftLimits { only_warn: true }, Next::SoftLimits, Next::End)
+            chunk.fill_one(Row::SoftLimits { only_warn: true }, Next::SoftLimits, Next::Ancestors)
         }
-        Next::SoftLimits => Next::End,
+        Next::SoftLimits => Next::Ancestors,
+        Next::Ancestors if store.ancestors.is_empty() => Next::End,
+        Next::Ancestors => chunk.fill_one(Row::Ancestors { ids: store.ancestors.clone() }, Next::Ancestors, Next::End),
         _ => other_rows(store, next, chunk),
     }
 }

@@ -109,6 +109,7 @@ rows! {
     43 Quota { has_grace: bool }
     44 KeptQuotaGrace { is_kept: bool }
     45 SoftLimits { only_warn: bool }
+    46 Ancestors { ids: Vec<Uuid> }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 
