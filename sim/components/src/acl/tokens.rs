@@ -230,7 +230,8 @@ pub(crate) fn cached_reads(rng: &mut Rng) -> CheckOutcome {
     }
     cluster.silent = Some(0);
     cluster.run(ttl);
-    let expected = if when_down == DownPolicy::Deny { Err(Error::PermissionDenied) } else { Ok(true) };
+    let unreachable = Error::DatacenterUnreachable("dc1".to_owned());
+    let expected = if when_down == DownPolicy::Deny { Err(unreachable) } else { Ok(true) };
     same!("cache/permissions", is_hit(&mut cluster)?, expected, "whether a read is a hit with {when_down:?}");
     Ok(())
 }
