@@ -158,6 +158,7 @@ fn local_health_waits_for_a_first_result_and_does_not_guess() {
             tcp: "h:1".into(),
             status: "passing".into(),
             interval: SECOND * 3,
+            timeout: SECOND * 3,
             ..CheckDefinition::default()
         };
         let web = ServiceDefinition { name: "web".into(), checks: vec![check], ..ServiceDefinition::default() };

@@ -69,7 +69,7 @@ fn http_check(service: &str, timeout: &str) -> Value {
 /// Deploys one service after another, and changes the health of each a few times.
 pub(super) async fn deploy(run: Rc<Run>, mut random: Random) {
     let mut client = Client::new(&run);
-    let tcp_check = json!({ "TCP": APPLICATION.to_string(), "Interval": "2s" });
+    let tcp_check = json!({ "TCP": APPLICATION.to_string(), "Interval": "2s", "Timeout": "2s" });
     for name in (0..).map(|number| format!("app-{number}")).take_while(|_| !run.is_over()) {
         let agent = &run.agents[any_agent(&run, &mut random)];
         let start = elapsed();
