@@ -144,9 +144,8 @@ pub(super) fn tags(rng: &mut Rng) -> CheckOutcome {
             ("bootstrap", one_if(*server && settings.bootstrap)),
             ("expect", (*server && gossip.bootstrap_expect != 0).then(|| gossip.bootstrap_expect.to_string())),
         ];
-        let lacks_token = has_acl && acl.token.is_none() && acl.agent_token.is_none();
         let in_lan = [
-            ("exec", if exec.enabled { one_if(!lacks_token) } else { Some("0".to_owned()) }),
+            ("exec", Some(u8::from(exec.enabled).to_string())),
             ("wan_join_port", wan.map(|_| "9302".to_owned())),
             ("wan_join_addr", wan.map(|wan| wan.address.ip().to_string()).filter(|ip| ip != "10.0.0.1")),
             ("in_memory", None),
