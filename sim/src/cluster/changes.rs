@@ -15,7 +15,7 @@ use crate::kernel::effect::Effect;
 /// How long a write with an unknown outcome is still considered a possible cause of key changes.
 const UNKNOWN_OUTCOME_TIME: Duration = Duration::from_secs(180);
 
-/// A committed change of a key.
+/// A committed write of a key, even one that repeats the current value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyChange {
@@ -62,9 +62,7 @@ impl Follower {
         if after == self.followed {
             return;
         }
-        let mut versions: Vec<_> = model.versions_after(after).collect();
-        versions.sort_by_key(|(_, version)| version.index);
-        for (key, version) in versions {
+        for (key, version) in &model.writes_after(after) {
             let row = version.row.as_ref();
             let (value, holder) = (row.map(|row| &row.value), row.and_then(|row| row.holder));
             let previous = match holder {

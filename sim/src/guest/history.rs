@@ -8,7 +8,8 @@ use lictor_core::time::{Duration, Instant};
 /// The length, in bytes, to which values are truncated in messages.
 const SHOWN_BYTES: usize = 60;
 
-/// A committed change to a key. The data comes from the simulator's record of the log, not from an agent's response.
+/// A committed write of a key, even one that repeats the current value. The data comes from the simulator's record of
+/// the log, not from an agent's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {

@@ -95,8 +95,7 @@ impl Observer {
         if after == self.observed || self.names.is_empty() {
             return Ok(());
         }
-        let mut versions: Vec<_> = model.versions_after(after).map(|(key, new)| (key.clone(), new.clone())).collect();
-        versions.sort_by_key(|(_, version)| version.index);
+        let versions = model.writes_after(after);
         for entry in versions.chunk_by(|(_, one), (_, other)| one.index == other.index) {
             let held_before = self.held.clone();
             for (key, version) in entry {

@@ -107,7 +107,7 @@ fn custom_checks_see_every_change() {
             // A guest may write the same binary value twice, even though the value looks like those of the simulator's
             // built-in clients.
             client.kv().put("key", 7_u64.to_le_bytes()).await?;
-            client.kv().put("key", 7_u64.to_le_bytes()).flags(1).await?;
+            client.kv().put("key", 7_u64.to_le_bytes()).await?;
             client.kv().delete_tree("k").await
         });
         sim.check_history("key", |changes| match changes {

@@ -129,6 +129,20 @@ impl Model {
         self.versions(key).last().map(|version| version.index).max(self.rewritten.get(key).copied())
     }
 
+    /// Returns the writes after `index`, sorted by index. A put that left its key unchanged yields that key's row again,
+    /// because a user's program may be at fault for such a write, as when it repeats the number in a counter.
+    pub(crate) fn writes_after(&self, index: Index) -> Vec<(Bytes, Version)> {
+        let mut writes: Vec<_> = self.versions_after(index).map(|(key, new)| (key.clone(), new.clone())).collect();
+        for Step { state, effect, .. } in self.steps(index, self.applied()) {
+            for key in effect.rewritten.difference(&effect.keys) {
+                let row = Some(Row::of(&state.keys[key]));
+                writes.push((key.clone(), Version { index: state.applied, row, is_reverted: false }));
+            }
+        }
+        writes.sort_by(|(key, version), (other_key, other)| version.index.cmp(&other.index).then(key.cmp(other_key)));
+        writes
+    }
+
     /// Returns the versions that are newer than `index`, sorted by key and then by index.
     pub(crate) fn versions_after(&self, index: Index) -> impl Iterator<Item = (&Bytes, &Version)> {
         self.keys.iter().flat_map(move |(key, versions)| {
