@@ -25,6 +25,36 @@ class Intended:
 
 INTENDED = [
     Intended(
+        r"(PUT|POST|DELETE) /v1/\S*\?((unknown|relay-factor)=\w*|(cas|flags|generation|wan)=(invalid)?|(recurse|prune)=false).*",
+        r"\d+.* becomes 400",
+        "A write refuses an unknown or malformed parameter, and a false value of a flag that widens it.",
+    ),
+    Intended(
+        r"(PUT|DELETE) /v1/\S*\?(enable|to|tag|address)=\S*&\2=.*",
+        r"\d+.* becomes 400",
+        "A write refuses a parameter with several values, because it would drop all but one.",
+    ),
+    Intended(
+        r"GET /v1/operator/storage\?limit=(invalid)?",
+        "500 becomes 400",
+        "A malformed number is the caller's mistake.",
+    ),
+    Intended(
+        r'(PUT|POST|DELETE) /v1/\S* \{"\w+": "other"\}( at .*)?',
+        r"\d+.* becomes 400",
+        "A write refuses an unknown field, because dropping it could widen the write or remove a condition.",
+    ),
+    Intended(
+        r"(GET|PUT|POST) /v1/\S*[?&](all-tags|consistent|global|keys|logjson|passing|pretty|raw|recurse|stale|ttl|wan)=false.*",
+        ".*",
+        "A flag with a false value is off.",
+    ),
+    Intended(
+        r"GET /v1/openapi\.json.*",
+        r"body\.components\.(parameters\.(purge|delete)|schemas\.(Flag|ServiceUpdate))\.description changes from .*",
+        "The rules for false flags and unknown fields apply to all endpoints.",
+    ),
+    Intended(
         r"GET /v1/openapi\.json.*",
         r"body\..*\.Timeout\.description changes from .*",
         "A check without a timeout waits 10 s, as in Consul. The shorter default failed healthy services.",
