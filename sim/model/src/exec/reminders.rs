@@ -35,7 +35,7 @@ impl Judge {
     }
 
     /// Checks that the job has reminded a silent target before giving up on it.
-    pub(super) fn check_reminded(&self, name: &String) -> Verdict {
+    pub(super) fn check_reminded(&self, name: &str) -> Verdict {
         let is_owed = self.lookup.lictor_agents.contains(name) && !self.is_stopped;
         let is_reminded = self.nodes.get(name).is_some_and(|node| node.is_reminded);
         require!(self, is_reminded || !is_owed, "exec/reminds-silent-targets", "{name} has had only one announcement");
