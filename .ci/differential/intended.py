@@ -570,4 +570,11 @@ INTENDED = [
         status("500", "200"),
         consul_says("Must be bound to a session"),
     ),
+    Intended(
+        "a check stays with its owner",
+        "Consul moves the check, so its former service can look healthy while it is not.",
+        ("catalog register", "check register", "service register", "txn"),
+        status("200|500", "400") + operation("ok", "failed"),
+        lambda case, _: "already belongs to" in case.lictor.text,
+    ),
 ]

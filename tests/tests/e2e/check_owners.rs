@@ -29,7 +29,7 @@ fn catalog_moves_a_check_only_after_its_removal() {
 
     for owner in ["b", ""] {
         let (status, text) = put(&agent, "catalog/register", &registration("b", &check("health", owner)));
-        assert!(status == 400 && text.contains(r#"already belongs to service "a""#), "{status} {text}");
+        assert!(status == 400 && text.contains("already belongs to another service"), "{status} {text}");
     }
     assert_eq!(put(&agent, "catalog/register", &registration("b", &check("own", "b"))).0, 200);
 

@@ -185,7 +185,7 @@ impl Case {
             }
             2 => {
                 check["ID"] = json!(in_any_case(rng, &format!("service:{}", other.id), other));
-                other.require_to_replace()
+                other.require_to_replace().and(Err("already belongs to another service".to_owned()))
             }
             3 => {
                 check = json!({"Name": self.fresh, "Args": ["true"], "Interval": "24h"});

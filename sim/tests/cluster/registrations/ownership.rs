@@ -37,7 +37,7 @@ fn check_moves_only_after_its_deregistration() {
     let mut cluster = start_cluster(|_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(web("a", &["health"]))), DONE);
     for id in ["health", "HEALTH"] {
-        assert_refused(&cluster.ask_as(ME, "web", register(web("b", &[id]))), r#"already belongs to service "a""#);
+        assert_refused(&cluster.ask_as(ME, "web", register(web("b", &[id]))), "already belongs to another service");
     }
     assert_eq!(cluster.agent(ME).local().service("b"), None);
 
@@ -65,7 +65,7 @@ fn reload_refuses_repeated_ids_and_the_id_of_a_clients_check() {
         ([web("a", &[]), web("A", &[])], r#"two services have the ID "A""#),
         ([web("a", &["x"]), web("b", &["X"])], r#"two checks of service "a" and service "b" have the ID "X""#),
         ([web("a", &["x", "x"]), web("b", &[])], r#"two checks of service "a" have the ID "x""#),
-        ([web("a", &["taken"]), web("b", &[])], r#"already belongs to service "client""#),
+        ([web("a", &["taken"]), web("b", &[])], r#""taken" already belongs to another service"#),
     ] {
         assert_refused(&reload(&mut cluster, files(services)), part);
         assert_eq!(cluster.agent(ME).local().services().count(), 1);

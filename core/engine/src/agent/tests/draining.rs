@@ -49,6 +49,7 @@ fn missing_result_fails_a_check_unless_the_agent_is_stopping() {
             name: "c".into(),
             tcp: "127.0.0.1:80".into(),
             interval: Duration::from_secs(1),
+            timeout: Duration::from_secs(1),
             status: "passing".into(),
             ..Default::default()
         };

@@ -12,9 +12,10 @@ pub(crate) fn changes_owner(stored: &Check, new: &Check) -> bool {
     !same_name(&stored.service_id, &new.service_id) && !same_name(&new.id, SERF_CHECK_ID)
 }
 
-/// Returns the error for a check whose ID is in use by the service `owner`, or by the node if `owner` is empty.
+/// Returns the error for a check whose ID is in use by the service `owner`, or by the node if `owner` is empty. The text
+/// omits the service's ID, because a token that may write the node need not be able to read the service.
 pub(crate) fn id_in_use(check: &str, owner: &str) -> Error {
-    let owner = if owner.is_empty() { "the node".to_owned() } else { format!("service {owner:?}") };
+    let owner = if owner.is_empty() { "the node" } else { "another service" };
     Error::BadDefinition(format!(
         "check {check:?} already belongs to {owner}: use another check ID, or deregister that check first"
     ))
