@@ -90,7 +90,8 @@ impl Protocol {
     pub const V13: Self = Self(13);
     /// Marks an agent's own catalog writes, and adds queries about removed members.
     pub const V14: Self = Self(14);
-    /// Changes no message or command.
+    /// Binds sessions to their machines, and lets a restore skip indexes. An unchanged key keeps its index, a check keeps its
+    /// owner, and a deletion keeps the history of other keys.
     pub const V15: Self = Self(15);
 
     /// Returns the file format version to write while this protocol version is active.
