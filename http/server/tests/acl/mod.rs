@@ -79,7 +79,8 @@ async fn permission_is_checked_first() {
     ] {
         for (token, denied) in [("", denied), ("known", denied), ("nosuch", (403, "ACL not found"))] {
             // The parameters and the body are invalid too, but the permission error must come first.
-            let path = format!("{path}?dc=elsewhere&loglevel=nosuch&token={token}");
+            let level = if method == "GET" { "loglevel=nosuch&" } else { "" };
+            let path = format!("{path}?dc=elsewhere&{level}token={token}");
             let answer = server.client().request(method, &path, b"{").await;
             assert_eq!((answer.status, answer.text()), denied, "{method} {path} {token}");
             let token = Some(token.to_owned()).filter(|token| !token.is_empty());

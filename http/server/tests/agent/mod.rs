@@ -220,9 +220,14 @@ async fn version_comes_from_the_agent_settings() {
 }
 
 #[tokio::test]
-async fn any_nonempty_wan_parameter_selects_the_wan_pool() {
-    for (target, wan) in [("members", false), ("members?wan", false), ("members?wan=", false), ("members?wan=0", true)]
-    {
+async fn wan_parameter_needs_a_true_value() {
+    for (target, wan) in [
+        ("members", false),
+        ("members?wan", false),
+        ("members?wan=", false),
+        ("members?wan=0", false),
+        ("members?wan=1", true),
+    ] {
         let (calls, call) = recorder();
         let server = Server::start(call);
         server.client().get(&format!("/v1/agent/{target}")).await;

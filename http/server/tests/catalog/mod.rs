@@ -155,7 +155,7 @@ async fn read_parameters_are_passed_to_the_agent() {
     };
     assert_eq!(call, Call { datacenter: Some("dc2".into()), token: None, request: Request::Catalog(request) });
     for (values, expected) in
-        [(["0", "f", "F", "false", "FALSE", "False"], false), (["", "1", "true", "no", "off", "fAlse"], true)]
+        [(["0", "F", "false", "False", "no", "off"], false), (["", "1", "true", "True", "yes", "other"], true)]
     {
         for value in values {
             let call = call_for(&format!("/v1/health/service/s?passing={value}")).await;
