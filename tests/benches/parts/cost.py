@@ -190,7 +190,7 @@ def save_and_restore(subject: Subject, seconds: int) -> float:
 
 
 def with_serial(value: bytes) -> bytes:
-    return SERIAL + value[len(SERIAL) :]
+    return b"".join((SERIAL, value[len(SERIAL) :]))
 
 
 def transaction(verb: str) -> bytes:

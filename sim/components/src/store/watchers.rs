@@ -2,8 +2,9 @@
 //! the index of its result advances.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use lictor_core::api::Request;
+use lictor_core::api::{Reply, Request, Response};
 use lictor_core::id::{Index, Ticket};
 use lictor_core::store::{QueryResult, Store, StoreChange, StoreQuery};
 use lictor_core::watch::{Interest, Watches};
@@ -43,7 +44,7 @@ impl<'a> Watchers<'a> {
             let has_decreased = after.index < before.index || after.changed < before.changed;
             require!(is_ordered && !has_decreased, "tables/watchers", "{query:?} went from {before:?} to {after:?}");
 
-            let is_same = after.reply == before.reply;
+            let is_same = visible(&after.reply) == visible(&before.reply);
             if woken.contains(&Ticket(number)) {
                 let is_noticed = after.changed == index && index > before.index;
                 // Filters and folders can hide a change to keys or to the catalog.
@@ -61,4 +62,13 @@ impl<'a> Watchers<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns a reply as far as the HTTP API shows it. The API does not show the agent to which a session is bound.
+fn visible(reply: &Reply) -> Reply {
+    let mut reply = reply.clone();
+    if let Ok(Response::Sessions(read)) = &mut reply {
+        read.value.iter_mut().for_each(|session| Arc::make_mut(session).agent = None);
+    }
+    reply
 }
