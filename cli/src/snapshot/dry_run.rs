@@ -43,6 +43,7 @@ pub(super) fn run(options: Options, name: &OsStr, from_datacenter: Option<&str>)
     };
     if let Err(why) = verdict {
         say!("The restore would fail: {why}.");
+        say!("Consul, and a cluster of Lictor 0.7.0 or earlier, would not refuse the file.");
     }
     say!("This was a dry run. Nothing was changed.");
     Ok(())

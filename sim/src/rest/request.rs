@@ -304,6 +304,8 @@ fn acl(request: &acl::Request) -> Option<Draft> {
 
 fn operation(op: &Op) -> Option<Value> {
     match op {
+        // The HTTP API refuses a condition that the verb would ignore.
+        Op::Kv(KvOp { verb: Verb::Set | Verb::Delete | Verb::DeleteTree, index, .. }) if index.0 != 0 => None,
         Op::Kv(KvOp { verb, key, value, flags, index, session }) => {
             let verb = match verb {
                 Verb::Set => "set",

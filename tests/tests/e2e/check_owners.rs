@@ -40,6 +40,14 @@ fn catalog_moves_a_check_only_after_its_removal() {
 }
 
 #[test]
+fn service_cannot_take_the_built_in_check() {
+    let agent = Agent::dev();
+    let service = json!({ "Name": "web", "Check": { "CheckID": "serfHealth", "TTL": "1h" } });
+    let (status, text) = put(&agent, "agent/service/register", &service);
+    assert!(status == 400 && text.contains("already belongs to the node"), "{status} {text}");
+}
+
+#[test]
 fn check_of_the_type_session_is_refused() {
     let agent = Agent::dev();
     agent.wait_for_leader();

@@ -126,14 +126,19 @@ fn kv_op(fields: &Fields<'_>) -> KvOp {
     if verb == Verb::DeleteTree && !fields.has("Key") {
         fields.refuse(r#"delete-tree needs a Key: give the prefix to delete, or "" to delete all keys"#.to_owned());
     }
-    KvOp {
+    let op = KvOp {
         verb,
         key: fields.text("Key").into(),
         value: Bytes::new(),
         flags: fields.unsigned("Flags"),
         index: Index(fields.unsigned("Index")),
         session: fields.text("Session"),
+    };
+    if op.index != Index(0) && matches!(op.verb, Verb::Set | Verb::Delete | Verb::DeleteTree) {
+        let remedy = "use cas, delete-cas or check-index, or remove the Index";
+        fields.refuse(format!("set, delete and delete-tree would ignore the Index: {remedy}"));
     }
+    op
 }
 
 /// Decodes the value that an operation stores. An absent value is empty.

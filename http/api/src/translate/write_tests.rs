@@ -256,6 +256,7 @@ fn ambiguous_write_is_refused_with_the_reason() {
         ("PUT txn", r#"[{"KV": {"Verb": "delete-tree", "Prefix": "a/"}}]"#, "needs a Key"),
         ("PUT txn", r#"[{"KV": {"Verb": "delete", "Key": "a", "Cas": 7}}]"#, r#""Cas" in [0].KV"#),
         ("PUT txn", r#"[{"KV": {"Verb": "delete-tree", "Key": null}}]"#, "needs a Key"),
+        ("PUT txn", r#"[{"KV": {"Verb": "delete-tree", "Key": "a/", "Index": 7}}]"#, "would ignore the Index"),
         ("PUT txn", r#"[{"KV": {"Verb": "delete-tree", "Key": "", "key": "a/"}}]"#, "contradicts"),
         ("PUT txn", r#"[{"KV": {"Verb": "delete-tree", "Key": "a/", "Key": ""}}]"#, "several values"),
         ("PUT txn", r#"[{"KV": {"Verb": "delete-tree", "Key": "", "Namespace": "a"}}]"#, "Enterprise"),

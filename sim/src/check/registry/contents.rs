@@ -215,7 +215,8 @@ impl Effect {
     /// the ID belongs to another owner.
     fn define_check(&mut self, definition: CheckDefinition, previous: Option<&Check>) -> Option<()> {
         let CheckDefinition { id, name, notes, service_id, status, .. } = definition;
-        if self.contents.checks.get(&id).is_some_and(|old| old.service_id != service_id) {
+        let is_built_in = id.eq_ignore_ascii_case("serfHealth") && !service_id.is_empty();
+        if is_built_in || self.contents.checks.get(&id).is_some_and(|old| old.service_id != service_id) {
             return None;
         }
         let service_name =

@@ -55,6 +55,7 @@ impl Draw<'_> {
             1 => Check { id: String::new(), name: String::new(), ..check },
             // This check protects a node from being renamed.
             2 => Check { id: SERF_CHECK_ID.to_owned(), status: PASSING.to_owned(), ..check },
+            3 => Check { kind: "session".to_owned(), ..check },
             _ => check,
         }
     }

@@ -12,6 +12,7 @@ use super::registry::Origin;
 use super::{RegistrationEvent, Registrations};
 use crate::api::Error;
 use crate::api::agent::CheckDefinition;
+use crate::api::health::SERF_CHECK_ID;
 use crate::case::same_name;
 use crate::state::store::catalog::ownership::id_in_use;
 use crate::time::Instant;
@@ -62,6 +63,10 @@ fn repeated_check(first: &CheckDefinition, second: &CheckDefinition) -> Error {
 impl Registrations {
     /// Fails if a client's check has the ID of a check with another owner.
     pub(super) fn require_same_owners(&self, checks: &[CheckDefinition]) -> Result<(), Error> {
+        // The node has this check in the catalog only. Deregistering a service that had it would end the node's sessions.
+        if let Some(check) = checks.iter().find(|it| !it.service_id.is_empty() && same_name(&it.id, SERF_CHECK_ID)) {
+            return Err(id_in_use(&check.id, ""));
+        }
         checks.iter().try_for_each(|check| self.require_same_owner(check, |_, _| true))
     }
 

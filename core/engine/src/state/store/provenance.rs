@@ -92,7 +92,11 @@ impl Provenance {
             (Some(saved), None) => {
                 (format!("it was saved by {saved}, and has none of this cluster's servers"), &*saved.datacenter)
             }
-            (None, _) => ("it names no datacenter, and has none of this cluster's servers".to_owned(), "NAME"),
+            // Any name confirms a file that has none.
+            (None, own) => {
+                let name = own.as_ref().map_or("NAME", |own| &own.datacenter);
+                ("it names no datacenter, and has none of this cluster's servers".to_owned(), name)
+            }
         };
         Err(Error::Invalid(format!(
             "{FOREIGN_SNAPSHOT}: {problem}. Check the file name. To replace this cluster's data with the snapshot, \

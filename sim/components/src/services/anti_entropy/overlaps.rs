@@ -174,7 +174,7 @@ impl Agent {
         self.accept(&write)?;
         self.remove_services(&[SERVER_SERVICE])?;
 
-        let write = self.add_check(&CheckDefinition { service_id: "web".to_owned(), ..check(SERF_CHECK_ID) })?;
+        let write = self.add_check(&check(SERF_CHECK_ID))?;
         self.refuse(&write, &format!("check '{SERF_CHECK_ID}'"), &DENIED, true)?;
         self.compare()?;
         self.accept(&write)?;

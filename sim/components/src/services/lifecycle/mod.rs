@@ -13,7 +13,7 @@ use bytes::Bytes;
 use lictor_core::api::Error;
 use lictor_core::api::agent::{CheckDefinition, Definitions};
 use lictor_core::api::catalog::{Check, Service};
-use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
+use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, WARNING};
 use lictor_core::check_run::CheckResult;
 use lictor_core::config::{Config, ScriptChecks};
 use lictor_core::id::CheckRunId;
@@ -107,7 +107,8 @@ impl Test {
 
     /// Returns whether a check's ID is in use by another service, or by the node.
     fn is_taken(&self, check: &CheckDefinition) -> bool {
-        self.local.check(&check.id).is_some_and(|old| old.service_id != check.service_id)
+        let is_built_in = check.id == SERF_CHECK_ID && !check.service_id.is_empty();
+        is_built_in || self.local.check(&check.id).is_some_and(|old| old.service_id != check.service_id)
     }
 
     fn request(&mut self, rng: &mut Rng) -> CheckOutcome {
