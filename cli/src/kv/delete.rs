@@ -44,8 +44,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         return Err(CommandError("Must specify -modify-index with -cas!".to_owned()));
     }
     if !args.cas && args.modify_index != 0 {
-        // Consul prints this message and continues, and scripts may rely on that behavior.
-        say!("Cannot specify -modify-index without -cas!");
+        return Err(CommandError("Cannot specify -modify-index without -cas!".to_owned()));
     }
     if args.cas && args.recurse {
         return Err(CommandError("Cannot specify both -cas and -recurse!".to_owned()));

@@ -28,7 +28,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
     /// Acquire the lock on the key for the session given by -session.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["cas", "release"])]
     acquire: bool,
     /// Decode DATA from base64 before storing it.
     #[arg(long)]
@@ -46,7 +46,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "number", value_parser = flags::number::<u64>)]
     modify_index: Option<u64>,
     /// Release the lock on the key. The session given by -session must hold the lock.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "cas")]
     release: bool,
     /// Session ID for -acquire and -release.
     #[arg(long, value_name = "id", default_value = "")]
@@ -69,6 +69,9 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
     if args.cas && args.modify_index.is_none() {
         hint::hint("To write a key only if it does not exist yet, use -if-absent.");
         return Err(CommandError("Must specify -modify-index with -cas!".to_owned()));
+    }
+    if !args.cas && args.modify_index.is_some() {
+        return Err(CommandError("Cannot specify -modify-index without -cas!".to_owned()));
     }
     let failed = |error: Error| match args.cas {
         true => CommandError::error(format!("Did not write to {key}: {error}")),

@@ -153,6 +153,12 @@ fn the_command_line_puts_gets_and_deletes() {
     assert_eq!(run(&["get", "nosuch"]), failed("Error! No key exists at: nosuch\n"));
     let lost = failed("Error! Did not write to a/temperature: CAS failed\n");
     assert_eq!(run(&["put", "-cas", "-modify-index=1", "a/temperature", "0"]), lost);
+    // A command never drops a condition.
+    let before = run(&["get", "a/temperature"]);
+    for words in [&["put", "-modify-index=1"][..], &["delete", "-modify-index=1"]] {
+        assert_eq!(run(&[words, &["a/temperature"]].concat()).0, lost.0);
+    }
+    assert_eq!(run(&["get", "a/temperature"]), before);
     assert_eq!(run(&["delete", "-recurse", "a"]), ok("Success! Deleted keys with prefix: a\n"));
     assert_eq!(run(&["get", "-recurse"]), ok(""));
     let (status, _, refused) = run(&["get", "-http-addr=127.0.0.1:1", "a"]);

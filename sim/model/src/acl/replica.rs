@@ -137,7 +137,14 @@ impl Tables {
     /// cluster stays bootstrapped.
     pub fn restore(&mut self, index: Index, snapshot: &Self) {
         if self.is_replica() {
-            let local = snapshot.tokens.clone().into_iter().filter(|(_, token)| token.is_stored_locally());
+            let mut saved = snapshot.tokens.clone();
+            // The snapshot may come from the time when this datacenter was a primary, which marks no token.
+            for own in self.tokens.values().filter(|own| own.is_stored_locally() && self.protocol >= Protocol::V15) {
+                if let Some(details) = saved.get_mut(&own.id).and_then(|token| Arc::make_mut(token).details.as_mut()) {
+                    details.stored_locally |= details.local_to.is_some();
+                }
+            }
+            let local = saved.into_iter().filter(|(_, token)| token.is_stored_locally());
             let replicated = self.tokens.clone().into_iter().filter(|(_, token)| !token.is_stored_locally());
             self.tokens = local.chain(replicated).collect();
         } else {

@@ -94,6 +94,17 @@ impl Tokens {
         self
     }
 
+    /// Stores each token locally that `other` stores locally. A primary's snapshot has its local tokens among the others.
+    pub(super) fn store_locally_like(&mut self, other: &Self) {
+        for secret in &other.origins.local {
+            let Some(mut token) = self.get(secret).map(|row| Token::clone(&row.token)) else { continue };
+            if let Some(details) = token.details.as_mut().filter(|details| details.local_to.is_some()) {
+                details.stored_locally = true;
+                self.add(Arc::new(token));
+            }
+        }
+    }
+
     /// Resolves the links in `grants` to IDs, and drops links to missing policies and roles.
     pub(super) fn existing_grants(&self, grants: Grants) -> Grants {
         let policies = grants.policies.iter().filter_map(|link| self.policies.find(link)).map(|policy| policy.id);

@@ -239,8 +239,11 @@ impl Tokens {
     ///
     /// On a replica, the restore replaces only the datacenter's local records. The replicated records stay unchanged,
     /// because only the primary decides which tokens exist.
-    pub(super) fn restored(self, index: Index, before: &Self, active_protocol: Protocol) -> Self {
+    pub(super) fn restored(mut self, index: Index, before: &Self, active_protocol: Protocol) -> Self {
         if before.replica.is_some() {
+            if legacy::restore_keeps_former_local_tokens(active_protocol) {
+                self.store_locally_like(before);
+            }
             return before.clone().with_own_records_of(&self, index);
         }
         let reset_index = if legacy::stores_reset_index(active_protocol) {

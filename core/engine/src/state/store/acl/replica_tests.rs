@@ -7,7 +7,8 @@ use uuid::Uuid;
 use super::feed::portable;
 use super::{AuthCommand, Command, Stamp, VerifiedLogin};
 use crate::api::acl::{
-    ANONYMOUS, AuthMethod, BindingRule, Change, Grants, Page, Policy, Request, Role, RuleSet, Token, TokenSpec,
+    ANONYMOUS, AuthMethod, BindingRule, Change, Grants, Page, Policy, Request, Role, RuleSet, Token, TokenDetails,
+    TokenSpec,
 };
 use crate::api::snapshot::Step;
 use crate::api::{Error, Reply, Response};
@@ -248,6 +249,27 @@ fn restore_in_a_secondary_replaces_local_records_and_keeps_the_replica() {
     let mut decoder = Decoder::new();
     Encoder::new(Bytes::new(), replica.clone(), 64).for_each(|piece| decoder.feed(&piece).unwrap());
     assert_eq!(decoder.finish().unwrap().1.tokens, replica.tokens);
+}
+
+#[test]
+fn former_primary_keeps_a_local_token_that_its_snapshot_has_too() {
+    let local = |id: &str, stored_locally| {
+        let accessor = Uuid::new_v5(&Uuid::nil(), id.as_bytes());
+        let details =
+            TokenDetails { accessor, local_to: Some("dc2".into()), stored_locally, ..TokenDetails::default() };
+        let token = Token { id: id.to_owned(), details: Some(Box::new(details)), ..Token::default() };
+        store::Command::Acl(Command::Set(token))
+    };
+    let mut image = with_tokens("global", 1);
+    apply(&mut image, local("kept", false));
+    apply(&mut image, local("revoked", false));
+
+    let mut replica = upgraded(Protocol::V15);
+    apply(&mut replica, local("kept", true));
+    catch_up(&with_tokens("t", 3), &mut replica);
+    restore(&mut replica, &image);
+    assert_eq!(local_secrets(&replica), ["kept"]);
+    assert!(replica.token("revoked").is_none() && replica.token("global00000").is_none());
 }
 
 #[test]

@@ -61,6 +61,12 @@ pub(super) fn records_ancestors(active: Protocol) -> bool {
     active >= Protocol::V15
 }
 
+/// Returns whether a replica keeps its local tokens when it restores a snapshot from its time as a primary. In earlier
+/// versions, it loses them.
+pub(super) fn restore_keeps_former_local_tokens(active: Protocol) -> bool {
+    active >= Protocol::V15
+}
+
 /// Returns whether a restore starts a lock delay for each lock and lock delay that it removes. In earlier versions, those
 /// keys can be locked at once.
 pub(super) fn restore_keeps_lock_delays(active: Protocol) -> bool {
