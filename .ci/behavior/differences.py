@@ -25,6 +25,7 @@ IDENTITY = (
     "ID",
     "Name",
     "Prefix",
+    "$ref",
 )
 
 

@@ -25,6 +25,16 @@ class Intended:
 
 INTENDED = [
     Intended(
+        r"PUT /v1/snapshot\?from-datacenter=(true|false)",
+        "200 becomes 409",
+        "A restore refuses a snapshot of another datacenter than the named one. 0.7.0 ignores the parameter.",
+    ),
+    Intended(
+        "lictor agent with (services=.* service|checks=.* check)=.*",
+        "is refused: .*two (services|checks of the node) have the ID.*",
+        "A repeated ID in the configuration made one definition replace the other.",
+    ),
+    Intended(
         r"(PUT|POST|DELETE) /v1/\S*\?((unknown|relay-factor)=\w*|(cas|flags|generation|wan)=(invalid)?|(recurse|prune)=false).*",
         r"\d+.* becomes 400",
         "A write refuses an unknown or malformed parameter, and a false value of a flag that widens it.",

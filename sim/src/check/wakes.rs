@@ -82,6 +82,12 @@ fn shown(state: &State, request: &Request) -> Option<(Index, Reply)> {
         Ok(Response::Instances(Read { value: found, .. })) => {
             found.iter_mut().for_each(|instance| forget(&mut instance.node));
         }
+        // The HTTP API does not show the agent to which a session is bound.
+        Ok(Response::Sessions(Read { value: found, .. })) => {
+            for session in found {
+                Arc::make_mut(session).agent = None;
+            }
+        }
         // This index advances with every log entry.
         Ok(Response::KvPage(Read { value: page, .. })) => page.store_index = Index(0),
         _ => {}
