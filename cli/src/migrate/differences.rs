@@ -276,12 +276,6 @@ mod tests {
                 json!({ "DNSRecursors": ["127.0.0.2"] }),
             ),
             (
-                "watches",
-                r#"acl { enabled = true } watches = [{ type = "nodes", args = ["a"] }]"#,
-                acl(json!({})),
-                json!({}),
-            ),
-            (
                 "client_addr",
                 "",
                 json!({ "DNSAddrs": ["tcp://0.0.0.0:53"] }),

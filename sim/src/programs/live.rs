@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use lictor_api::{Api, Options, Peer, Translation};
+use lictor_core::api::txn::{self, KvOp, Verb};
 use lictor_core::api::{Call, Consistency, ReadOptions, Reply, Response, agent, kv, session};
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::io::Input;
@@ -181,7 +182,7 @@ impl Live {
         true
     }
 
-    /// Writes a key's value again, unless the key is missing or changes in the meantime.
+    /// Advances a key's index without changing its content, unless the key is missing or changes in the meantime.
     pub(super) fn rewrite(&mut self, key: &Bytes) {
         let Some(leader) = self.cluster.leader() else { return };
         let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
@@ -189,9 +190,13 @@ impl Live {
         if let Some(Ok(Response::KvEntries(read))) = self.cluster.agent(leader).view().answer(self.cluster.now(), &get)
             && let Some(entry) = read.value.first().filter(|entry| entry.session.is_none())
         {
-            let mode = kv::PutMode::Cas(entry.modify_index);
-            let put = kv::Request::Put { key: key.clone(), value: entry.value.clone(), flags: entry.flags, mode };
-            self.ignored.push(self.cluster.call(leader, put));
+            // A write of the current content would keep the index, so one transaction changes the flags and restores them.
+            let write = |verb, flags, index| {
+                let value = entry.value.clone();
+                KvOp { verb, key: key.clone(), value, flags, index, session: String::new() }.into()
+            };
+            let ops = vec![write(Verb::Cas, !entry.flags, entry.modify_index), write(Verb::Set, entry.flags, Index(0))];
+            self.ignored.push(self.cluster.call(leader, txn::Request { ops, read: ReadOptions::default() }));
         }
     }
 
