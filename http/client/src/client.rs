@@ -370,7 +370,7 @@ impl Request {
         let target = self.target();
         let mut request = http::Request::builder().method(&self.method).uri(&target);
         if let Some(marker) = &self.long_marker {
-            request = request.header(AFTER, marker);
+            request = request.header(AFTER, marker.as_bytes());
         }
         let request = request.body(body);
         let mut request = request.map_err(|error| Error::Invalid(format!("invalid request to {target}: {error}")))?;

@@ -181,7 +181,8 @@ fn datacenter_with_a_duplicate_name_gets_no_calls_or_permissions() {
         Agent::start(&options)
     };
     let joined = |agent: &Agent, name: &str| {
-        let members = agent.get("/v1/agent/members?wan=1&all-tags=1").json();
+        // The list fails until the agent reaches the datacenter that keeps the tokens.
+        let members = Some(agent.get("/v1/agent/members?wan=1&all-tags=1")).filter(|it| it.status == 200)?.json();
         members.as_array()?.iter().find(|member| member["Name"] == name && member["Status"] == 1).cloned()
     };
     let one = start("one", 1, &["-hcl=acl_master_token = \"right\""]);

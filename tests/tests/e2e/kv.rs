@@ -97,7 +97,7 @@ fn bad_input_is_refused_with_a_reason_and_changes_nothing() {
         ("GET", "/v1/kv/bad?wait=10", b"", 400, "Invalid wait time"),
         ("GET", "/v1/kv/bad?stale&consistent", b"", 400, "Cannot specify ?stale with ?consistent"),
         ("GET", "/v1/kv/bad?dc=nosuch", b"", 500, "No path to datacenter"),
-        ("PUT", "/v1/kv/bad?flags=18446744073709551616", b"x", 500, "value out of range"),
+        ("PUT", "/v1/kv/bad?flags=18446744073709551616", b"x", 400, "value out of range"),
         ("PUT", "/v1/kv/bad?cas=abc", b"x", 400, "invalid syntax"),
         ("PUT", "/v1/kv/bad?cas=0&acquire=s", b"x", 400, "Conflicting flags: acquire=s&cas=0"),
         ("PUT", "/v1/kv/bad?acquire=nosuch", b"x", 500, "UUID must be 36 characters"),

@@ -189,9 +189,9 @@ fn distant_datacenters_communicate_and_survive_a_partition() {
         (members.as_array()?.iter().filter(|member| member["Status"] == 1).count() == 6).then_some(())
     });
     until_within(LONG, "dc1 can be written to from dc0", || {
-        (here.ask("PUT", "/v1/kv/k?dc=dc1", b"x").status == 200).then_some(())
+        (here.ask("PUT", "/v1/kv/k?dc=dc1", b"old").status == 200).then_some(())
     });
-    reads(there, "k", "dc1", "x");
+    reads(there, "k", "dc1", "old");
     // The requests so far needed a leader only in dc1.
     here.wait_for_leader();
     assert_eq!(here.get("/v1/kv/k").status, 404, "it is not here");

@@ -194,8 +194,9 @@ fn nodes_services_and_checks_in_the_catalog() {
         let node = json!({ "ID": draw.uuid(), "Node": name, "Address": "10.0.0.7", "TaggedAddresses": draw.meta(), "Meta": draw.meta() });
         if draw.flag() {
             let mut registration = node.clone();
-            (registration["NodeMeta"], registration["Service"], registration["Check"]) =
-                (node["Meta"].clone(), service.clone(), check.clone());
+            registration["NodeMeta"] = registration.as_object_mut().unwrap().remove("Meta").unwrap();
+            registration["Service"] = service.clone();
+            registration["Check"] = check.clone();
             api.put("catalog/register", &registration);
         } else {
             api.put(

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::ReadOptions;
 use super::catalog::{Check, Filter, Node, Service};
+use super::{Error, ReadOptions};
 
 /// The status of a check that succeeded.
 pub const PASSING: &str = "passing";
@@ -34,6 +34,15 @@ pub const SERF_FAILED: &str = "Agent not live or unreachable";
 
 /// The name of the built-in service that every server provides.
 pub const SERVER_SERVICE: &str = "consul";
+
+/// Returns the error for a check whose ID is in use by the service `owner`, or by the node if `owner` is empty. The text
+/// omits the service's ID, because a token that may write the node need not be able to read the service.
+pub(crate) fn id_in_use(check: &str, owner: &str) -> Error {
+    let owner = if owner.is_empty() { "the node" } else { "another service" };
+    Error::BadDefinition(format!(
+        "check {check:?} already belongs to {owner}: use another check ID, or deregister that check first"
+    ))
+}
 
 /// A query for health checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,9 +12,8 @@ use super::registry::Origin;
 use super::{RegistrationEvent, Registrations};
 use crate::api::Error;
 use crate::api::agent::CheckDefinition;
-use crate::api::health::SERF_CHECK_ID;
+use crate::api::health::{SERF_CHECK_ID, id_in_use};
 use crate::case::same_name;
-use crate::state::store::catalog::ownership::id_in_use;
 use crate::time::Instant;
 
 /// Fails if two services or two checks in the configuration files have the same ID.

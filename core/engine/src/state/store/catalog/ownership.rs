@@ -3,22 +3,13 @@
 use super::Catalog;
 use crate::api::Error;
 use crate::api::catalog::{Check, Registration};
-use crate::api::health::SERF_CHECK_ID;
+use crate::api::health::{SERF_CHECK_ID, id_in_use};
 use crate::case::same_name;
 
 /// Returns whether writing `new` would give the stored check to another owner. `serfHealth` is exempt, because the leader
 /// must be able to repair that check.
 pub(crate) fn changes_owner(stored: &Check, new: &Check) -> bool {
     !same_name(&stored.service_id, &new.service_id) && !same_name(&new.id, SERF_CHECK_ID)
-}
-
-/// Returns the error for a check whose ID is in use by the service `owner`, or by the node if `owner` is empty. The text
-/// omits the service's ID, because a token that may write the node need not be able to read the service.
-pub(crate) fn id_in_use(check: &str, owner: &str) -> Error {
-    let owner = if owner.is_empty() { "the node" } else { "another service" };
-    Error::BadDefinition(format!(
-        "check {check:?} already belongs to {owner}: use another check ID, or deregister that check first"
-    ))
 }
 
 /// Returns the name of the node to which a registration adds `check`.

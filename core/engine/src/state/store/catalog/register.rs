@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::ownership::{changes_owner, id_in_use, node_of};
+use super::ownership::{changes_owner, node_of};
 use super::tables::Row;
 use super::{Catalog, CatalogTopic, Name, Path};
 use crate::api::Error;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
 use crate::api::coordinate::NodeCoordinate;
-use crate::api::health::CRITICAL;
+use crate::api::health::{CRITICAL, id_in_use};
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::state::store::legacy;
