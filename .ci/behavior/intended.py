@@ -25,6 +25,11 @@ class Intended:
 
 INTENDED = [
     Intended(
+        r"lictor kv (put|delete) -modify-index=\S+ app/.*",
+        "exit 0 becomes exit 1",
+        "Without -cas, the command would drop the condition.",
+    ),
+    Intended(
         r"PUT /v1/snapshot\?from-datacenter=(true|false)",
         "200 becomes 409",
         "A restore refuses a snapshot of another datacenter than the named one. 0.7.0 ignores the parameter.",
