@@ -577,4 +577,20 @@ INTENDED = [
         status("200|500", "400") + operation("ok", "failed"),
         lambda case, _: "already belongs to" in case.lictor.text,
     ),
+    Intended(
+        "two checks of a service with one ID",
+        "IDs that differ only in case share a row of the catalog, so one check would hide the other.",
+        ("service register",),
+        status("200|500", "400"),
+        lambda case, _: "give each check its own ID" in case.lictor.text,
+    ),
+    Intended(
+        "maintenance whose ID another owner uses",
+        "Lictor starts the maintenance. Consul does nothing if any check has that ID.",
+        ("node maintenance", "service maintenance"),
+        DROPS + KEEPS,
+        lambda case, d: d.row.id.startswith(("_node_maintenance", "_service_maintenance:"))
+        and any(row.id == d.row.id for row in case.before)
+        and len({row.owner for row in both_states(case) if row.id == d.row.id}) > 1,
+    ),
 ]
