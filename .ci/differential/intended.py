@@ -239,6 +239,13 @@ def meets_ending_session(case: Case, difference: Difference) -> bool:
     return False
 
 
+def reads_node_by_name_and_id(case: Case, difference: Difference) -> bool:
+    reads = [op["Node"]["Node"] for op in case.request.body if op.get("Node", {}).get("Verb") == "get"]
+    named = [node for node in reads if node.get("Node") and node.get("ID")]
+    row = difference.row
+    return row.kind == "node" and any(row.node == node["Node"] or row.field("ID") == node["ID"] for node in named)
+
+
 def has_other_node_id(case: Case, difference: Difference) -> bool:
     t = targets(case)[difference.position]
     if t[:2] != ("node", "get") or not case.token.reads("node", t.node):
@@ -576,6 +583,13 @@ INTENDED = [
         ("catalog register", "check register", "service register", "txn"),
         status("200|500", "400") + operation("ok", "failed"),
         lambda case, _: "already belongs to" in case.lictor.text,
+    ),
+    Intended(
+        "a read of a node with another node's ID",
+        "Lictor goes by the name, and Consul by the ID.",
+        ("txn",),
+        HIDES + SHOWS,
+        reads_node_by_name_and_id,
     ),
     Intended(
         "two checks of a service with one ID",
