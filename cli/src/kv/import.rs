@@ -47,6 +47,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         Err(_) => return Err(CommandError::error(format!("Too many arguments (expected 1, got {number})"))),
     };
     let entries = kv_export::parse(&data).map_err(|why| CommandError(format!("Cannot unmarshal data: {why}")))?;
+    // An invalid value must stop the import before its first write.
+    let values = entries.iter().map(decoded_value).collect::<Result<Vec<_>, _>>()?;
     let failed = |error: client::Error| CommandError(format!("Error connecting to Lictor agent: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
     if entries.is_empty() {
@@ -58,10 +60,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
             .call_once(|| hint::hint("The agent is busy or limits the rate of writes. The import waits and retries."));
         std::thread::sleep(delay);
     };
-    for entry in entries {
-        let value = entry.decoded_value().map_err(|error| {
-            CommandError::error(format!("base 64 decoding value for key {}: {error}", one_line(&entry.key)))
-        })?;
+    for (entry, value) in entries.iter().zip(values) {
         let key = entry.key_below(&normalized(&args.prefix));
         let written = retry_while_busy(|| store(&client, &key, entry.flags, &value), pause);
         let key = one_line(&key);
@@ -69,6 +68,11 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         say!("Imported: {key}");
     }
     Ok(())
+}
+
+fn decoded_value(entry: &kv_export::Exported) -> Result<Vec<u8>, CommandError> {
+    let invalid = |error| format!("base 64 decoding value for key {}: {error}", one_line(&entry.key));
+    entry.decoded_value().map_err(|error| CommandError::error(invalid(error)))
 }
 
 /// Repeats `write` while the agent rejects it because of a rate limit or overload, for at most [`RETRY_TIMEOUT`].

@@ -126,6 +126,9 @@ fn a_tree_that_is_exported_can_be_imported() {
     assert_eq!(agent.get("/v1/kv/copy/tree/a?raw").body, b"\xff\0");
     let wrong = run(&agent, &["kv", "import", "not json"]);
     assert!(!wrong.status.success());
+    let partly_wrong = run(&agent, &["kv", "import", r#"[{"key": "first"}, {"key": "second", "value": "!"}]"#]);
+    assert!(!partly_wrong.status.success());
+    assert_eq!(agent.get("/v1/kv/first").status, 404);
 }
 
 #[test]
