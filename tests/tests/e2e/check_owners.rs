@@ -83,6 +83,8 @@ fn validate_refuses_a_repeated_id_but_not_a_repeated_file() {
 
     let (is_valid, text) = validate(json!([{ "name": "web", "port": 1 }, { "name": "web", "port": 2 }]));
     assert!(!is_valid && text.contains(r#"two services have the ID "web""#), "{text}");
+    let (is_valid, text) = validate(json!([{ "name": "web", "check": { "id": "serfHealth", "ttl": "1h" } }]));
+    assert!(!is_valid && text.contains("already belongs to the node"), "{text}");
     let (is_valid, text) = validate(json!([{ "name": "web", "id": "web-1" }, { "name": "web", "id": "web-2" }]));
     assert!(is_valid, "{text}");
 }

@@ -28,9 +28,19 @@ pub(super) fn require_unique_ids(services: &[ValidService], checks: &[CheckDefin
 
     let mut seen = BTreeMap::new();
     for check in services.iter().flat_map(|service| &service.checks).chain(checks) {
+        require_own_id(check)?;
         if let Some(first) = seen.insert(folded(&check.id), check) {
             return Err(repeated_check(first, check));
         }
+    }
+    Ok(())
+}
+
+/// Fails if a service's check has the ID of `serfHealth`, which the node has in the catalog only. Deregistering such a
+/// service would end the node's sessions.
+fn require_own_id(check: &CheckDefinition) -> Result<(), Error> {
+    if !check.service_id.is_empty() && same_name(&check.id, SERF_CHECK_ID) {
+        return Err(id_in_use(&check.id, ""));
     }
     Ok(())
 }
@@ -62,10 +72,7 @@ fn repeated_check(first: &CheckDefinition, second: &CheckDefinition) -> Error {
 impl Registrations {
     /// Fails if a client's check has the ID of a check with another owner.
     pub(super) fn require_same_owners(&self, checks: &[CheckDefinition]) -> Result<(), Error> {
-        // The node has this check in the catalog only. Deregistering a service that had it would end the node's sessions.
-        if let Some(check) = checks.iter().find(|it| !it.service_id.is_empty() && same_name(&it.id, SERF_CHECK_ID)) {
-            return Err(id_in_use(&check.id, ""));
-        }
+        checks.iter().try_for_each(require_own_id)?;
         checks.iter().try_for_each(|check| self.require_same_owner(check, |_, _| true))
     }
 
