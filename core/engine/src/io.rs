@@ -25,7 +25,7 @@ use crate::api::{Call, Completion};
 pub use crate::disk::file::{FileName, FileOp, Job, JobOutcome, Write};
 use crate::gossip::{Encryption, Received, Transmit};
 use crate::id::{CallId, CheckRunId, JobId, RunId, WriteSeq};
-pub use crate::notice::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
+pub use crate::notice::{FilesEvent, Notice, PoolEvent, ServerEvent, SnapshotEvent};
 pub use crate::peers::packet::Packet;
 use crate::peers::rpc::SentCall;
 use crate::peers::wire::Malformed;
@@ -157,6 +157,9 @@ pub enum Input {
         /// Whether the disk has space.
         is_available: bool,
     },
+    /// The answer to a [check of a server's files](crate::agent::Agent::file_check). A driver checks at least once a
+    /// second, and before a graceful stop.
+    Files(Box<crate::disk::file::FileReport>),
     /// The answer to [`Output::Discover`].
     Discovered {
         /// The command.
@@ -176,8 +179,8 @@ pub enum Input {
     Backups(crate::backup::Report),
     /// The answer to [`Output::Background`], if the task has an outcome.
     ReadDone(ReadOutcome),
-    /// The state of the driver's certificates and audit log. The agent updates and gossips its
-    /// [conditions](crate::agent::Agent::conditions) only on this input, so a driver sends it about once a second.
+    /// The state of the driver's certificates, audit log and disk. The agent updates and gossips its
+    /// [conditions](crate::agent::Agent::conditions) on this input, so a driver sends it about once a second.
     Inspection(Box<crate::status::Inspection>),
     /// The announcement that the agent is about to restart. From now on, the blocking queries of the agent's own clients
     /// return their current result at once, and a change stream fails with
@@ -208,6 +211,15 @@ pub struct NameSettings {
     pub has_name: Option<bool>,
     /// Whether `verify_server_hostname` is explicitly false.
     pub is_disabled: bool,
+}
+
+impl Input {
+    /// Returns whether this is one of the driver's settings. At the start, a driver sends all of them before any other
+    /// input and before the first poll, in any order.
+    #[must_use]
+    pub const fn is_setting(&self) -> bool {
+        matches!(self, Self::ServerName(_) | Self::CheckSettings(_) | Self::ReconnectTimeout(_) | Self::Quota(_))
+    }
 }
 
 impl From<Packet> for Input {

@@ -126,9 +126,11 @@ impl World {
         self.hosts[host].work.steps += 1;
         let target = &mut self.hosts[host];
         let mut inputs = std::mem::take(&mut target.inbox);
+        // The production driver feeds all settings first, and in one batch.
+        let settings = inputs.iter().take_while(|input| input.is_setting()).count();
         if inputs.len() > 1 && target.rng.one_in(4) {
             let first = 1 + target.rng.below(inputs.len() as u64 - 1) as usize;
-            target.inbox = inputs.split_off(first);
+            target.inbox = inputs.split_off(first.max(settings));
         }
         let rest = !target.inbox.is_empty();
         for input in &inputs {
@@ -157,7 +159,7 @@ impl World {
             inputs.push(Input::Timeout);
         }
         if let Some(time) = self.poll_time_of_day(host, local) {
-            inputs.insert(0, Input::TimeOfDay(time));
+            inputs.insert(settings, Input::TimeOfDay(time));
         }
         self.each_checker(|checker, world| checker.handle_inputs(world, host, &inputs))?;
         let mut output = self.watch_marks(host, |target| {
@@ -489,6 +491,7 @@ impl World {
             Notice::Dropped { .. } => self.stats.messages_dropped += 1,
             Notice::Raft(raft::Event::BecameLeader { .. } | raft::Event::LeaderChanged { .. })
             | Notice::DiskHasRoom { .. }
+            | Notice::Files(_)
             | Notice::UserEvent { .. }
             | Notice::Denied { .. }
             | Notice::NoManagementToken { .. }

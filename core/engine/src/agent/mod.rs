@@ -21,11 +21,14 @@
 //! | `mod.rs` | [`Agent::handle`], [`Agent::poll`] and [`Agent::poll_timeout`]; [`crate::io`] defines their contract |
 //! | `batch.rs` | the steps that close a batch |
 //! | `conditions.rs` | the problems that this agent advertises; `diagnosis/` has the monitors that find them |
+//! | `file_checks.rs` | suspends a server whose files are lost |
 //! | `messages.rs` | messages from other agents |
 //! | `handover.rs` | replaces a leader whose gossip does not work |
+//! | `clock_queries.rs` | compares the wall clock with those of other agents |
 //! | `service_counts.rs` | compares the number of this node's services with the catalog's |
 //! | `removed_members.rs` | finds the saved members that the cluster has removed |
 //! | `machines.rs` | polls the state machines and performs their actions |
+//! | `sync_retries.rs` | gathers the evidence that ends a backoff of anti-entropy |
 //! | `founding.rs` | starts a new cluster's log, empty or from a snapshot |
 //! | `floor.rs` | refuses agents that are too old |
 //! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
@@ -41,10 +44,13 @@ mod admission;
 mod batch;
 mod cache;
 mod calls;
+mod clock_queries;
 mod conditions;
 mod context;
 mod copies;
 mod diagnosis;
+mod essential_files;
+mod file_checks;
 mod file_tasks;
 mod floor;
 mod founding;
@@ -67,6 +73,7 @@ mod services;
 mod serving;
 mod storage;
 mod stored;
+mod sync_retries;
 #[cfg(test)]
 mod tests;
 
@@ -82,6 +89,7 @@ use calls::{Arrival, Caller, Calls};
 use context::Context;
 use copies::Copies;
 use diagnosis::Diagnosis;
+use essential_files::EssentialFiles;
 use founding::InitialSnapshot;
 use leadership::Leadership;
 use login::Logins;
@@ -158,6 +166,8 @@ pub struct Agent {
     epoch_term: Term,
     /// The last term in which this leader has tried to pass the leadership to an older release.
     yielded_term: Term,
+    /// The last term whose leader this server has reported to the operator.
+    reported_term: Term,
     /// The time at which this follower last lost its connection to the leader.
     leader_disconnected: Option<Instant>,
     /// The time at which this server next announces its address.
@@ -236,6 +246,7 @@ impl Agent {
             quota: None,
             turnover: Turnover::default(),
             is_replacing: false,
+            has_lost_files: false,
         };
         let mut agent = Self {
             view: Arc::new(View::new(&config, &raft, false, Arc::new(store.clone()), membership.view(), statistics)),
@@ -266,6 +277,7 @@ impl Agent {
             led_since: Instant::ZERO,
             epoch_term: Term(0),
             yielded_term: Term(0),
+            reported_term: Term(0),
             leader_disconnected: None,
             next_announcement: now,
             next_sweep: None,
@@ -275,6 +287,7 @@ impl Agent {
             open_batch: true,
             timers_deferred: false,
         };
+        agent.cx.essential = EssentialFiles::new(&recovered.files);
         // Apply the committed entries now. After a restart, stale reads must still reflect every entry that this server
         // knew to be committed.
         agent.apply_committed();
@@ -311,9 +324,8 @@ impl Agent {
         self.timers_deferred = match &input {
             Input::Call { .. } => true,
             Input::Packet(packet) => matches!(packet.envelope.body, Body::Forward(_) | Body::ForwardReply { .. }),
-            // The timers start the first join, which must also carry the tags of the driver's other settings.
-            Input::ServerName(_) => true,
-            _ => false,
+            // The timers start the first join and the first check runs, which depend on the other settings too.
+            other => other.is_setting(),
         };
 
         match input {
@@ -342,11 +354,16 @@ impl Agent {
             Input::FileRead { bytes, .. } => self.handle_reset_file(&bytes),
             Input::Fetched { id, result } => self.handle_fetched(id, result),
             Input::TimeOfDay(time) => {
+                self.observe_wall_clock(time);
                 self.cx.set_time_of_day(time);
                 self.services.registrations.follow_wall_clock(&self.cx.config.local);
             }
-            Input::Disconnected { to, unsent } => self.handle_disconnected(to, &unsent),
+            Input::Disconnected { to, unsent } => {
+                self.suspect_path(to);
+                self.handle_disconnected(to, &unsent);
+            }
             Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),
+            Input::Files(report) => self.handle_files(*report),
             Input::Backups(report) => self.membership.show_backups(&self.cx, report),
             Input::ReadDone(outcome) => self.handle_task_done(outcome),
             Input::Inspection(inspection) => self.handle_inspection(&inspection),
@@ -375,6 +392,9 @@ impl Agent {
         }
         if self.membership.gossip.poll_timeout().is_some_and(|due| due <= now) {
             self.membership.gossip.handle_timeout(now);
+        }
+        if self.cx.file_tasks.poll_timeout().is_some_and(|due| due <= now) {
+            self.cx.retry_states();
         }
         self.services.handle_timeout(now);
         self.poll_membership();
@@ -430,6 +450,7 @@ impl Agent {
         next = Instant::earlier(next, self.membership.poll_timeout());
         next = Instant::earlier(next, self.storage.poll_timeout());
         next = Instant::earlier(next, self.services.poll_timeout());
+        next = Instant::earlier(next, self.cx.file_tasks.poll_timeout());
         next = Instant::earlier(next, self.cache.poll_timeout());
         next = Instant::earlier(next, self.copies.poll_timeout());
         next = Instant::earlier(next, self.next_sweep);
