@@ -8,6 +8,7 @@ use uuid::Uuid;
 /// The progress of one download.
 ///
 /// Send the [`request`](Self::request), and pass each chunk to [`accept`](Self::accept) until the last one has arrived.
+/// To give up earlier, send [`cancel`](Self::cancel).
 #[derive(Clone, Debug)]
 pub struct SnapshotDownload {
     id: Uuid,
@@ -27,6 +28,13 @@ impl SnapshotDownload {
     #[must_use]
     pub const fn request(&self, read: ReadOptions) -> Request {
         Request::Read { id: self.id, number: self.next, read }
+    }
+
+    /// Returns the request that ends the download before its last chunk. A server of 0.7.0 lacks the request, and lets
+    /// the download expire.
+    #[must_use]
+    pub const fn cancel(&self, read: ReadOptions) -> Request {
+        Request::Cancel { id: self.id, read }
     }
 
     /// Advances to the chunk after `piece`.

@@ -1,4 +1,4 @@
-//! Per-connection state: the client's address, its requests in progress, and the timeouts for stalled and half-closed connections.
+//! Per-connection state: the client's address, its requests in progress, and the timeout for half-closed connections.
 
 use std::fmt;
 use std::io;
@@ -38,8 +38,6 @@ pub(crate) struct Client {
     pub(crate) is_encrypted: bool,
     /// The phase by which the connection limit decides whether the connection may be evicted.
     pub(crate) activity: Activity,
-    /// Whether a large response was sent on this connection. Such a response holds memory until the client reads it.
-    has_large_response: AtomicBool,
     /// Whether the client has closed its half of the connection.
     has_closed: AtomicBool,
     /// Whether the server is draining, so that the next response is the connection's last.
@@ -103,20 +101,18 @@ impl Client {
     }
 
     fn new(name: String, ip: Option<IpAddr>, is_local: bool) -> Self {
-        let (has_large_response, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
         Self {
             name,
             ip,
             is_local,
             is_encrypted: false,
             activity: Activity::default(),
-            has_large_response,
             has_closed: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             drain_signal: Notify::new(),
             is_streaming: AtomicBool::new(false),
             open: Arc::default(),
-            requests,
+            requests: AtomicUsize::new(0),
         }
     }
 
@@ -169,11 +165,6 @@ impl Client {
     pub(crate) fn is_streaming(&self) -> bool {
         self.is_streaming.load(Ordering::Relaxed)
     }
-
-    /// Records that a large response is being sent. This enables the write timeout for the rest of the connection.
-    pub(crate) fn note_large_answer(&self) {
-        self.has_large_response.store(true, Ordering::Relaxed);
-    }
 }
 
 impl fmt::Display for Client {
@@ -186,7 +177,7 @@ impl fmt::Display for Client {
 ///
 /// EOF does not prove that the client has disconnected. Go's server lets a client close its write half and still wait
 /// for the response.
-const HALF_CLOSED: Duration = Duration::from_secs(2);
+pub(crate) const HALF_CLOSED: Duration = Duration::from_secs(2);
 
 /// The maximum number of body bytes per read. hyper keeps a buffer of twice this size for each connection. Without the limit, that buffer
 /// grows to hundreds of kilobytes.
@@ -194,19 +185,16 @@ const READ_BYTES: usize = 16 << 10;
 
 /// A wrapper around a client's stream. The wrapper has these jobs:
 ///
-/// - It fails a write if the client leaves a large response unread for too long.
 /// - It charges long request heads to their memory limit.
 /// - It reports when the connection is idle, or waits for the rest of a request head.
-/// - It delays EOF while a request is in progress.
+/// - It delays EOF while a request is in progress, or a response waits for a slow client.
 /// - It percent-encodes the URLs in request lines.
 /// - It adds a message to the empty response with which `hyper` rejects a long URL.
 pub(crate) struct ClientStream<S> {
     stream: S,
     client: Arc<Client>,
-    /// The write timeout for large responses.
-    stall: Duration,
-    /// The timer that fails the connection if a write stays blocked.
-    deadline: Option<Pin<Box<Sleep>>>,
+    /// Whether the latest write or flush had to wait for the client.
+    is_write_blocked: bool,
     /// The timer that delays EOF after the client has closed its half of the connection.
     end: Option<Pin<Box<Sleep>>>,
     lines: RequestLines,
@@ -218,12 +206,11 @@ pub(crate) struct ClientStream<S> {
 }
 
 impl<S> ClientStream<S> {
-    pub(crate) fn new(stream: S, client: Arc<Client>, stall: Duration, heads: Pool) -> Self {
+    pub(crate) fn new(stream: S, client: Arc<Client>, heads: Pool) -> Self {
         Self {
             stream,
             client,
-            stall,
-            deadline: None,
+            is_write_blocked: false,
             end: None,
             lines: RequestLines::default(),
             head: HeadBuffer::new(heads),
@@ -241,15 +228,23 @@ impl<S> ClientStream<S> {
         }
     }
 
-    /// Returns the result of a write, or a timeout error if a large response has been blocked for too long.
-    fn check_write_timeout<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if written.is_ready() || !self.client.has_large_response.load(Ordering::Relaxed) {
-            self.deadline = None;
-            return written;
+    /// Records whether a write or flush is blocked, and returns its result.
+    const fn note_write<T>(&mut self, written: Poll<T>) -> Poll<T> {
+        self.is_write_blocked = written.is_pending();
+        written
+    }
+
+    /// Waits until the grace period after EOF is over. The period starts again while a write is blocked, because a
+    /// client that has closed both halves would reset the connection instead.
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let end = self.end.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED)));
+        loop {
+            ready!(end.as_mut().poll(cx));
+            if !self.is_write_blocked {
+                return Poll::Ready(());
+            }
+            end.set(sleep(HALF_CLOSED));
         }
-        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(self.stall)));
-        ready!(deadline.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading the response")))
     }
 }
 
@@ -276,10 +271,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
             self.head.add(requests, buffer.filled().len() - before)?;
             self.lines.escape(buffer, before, requests);
         }
-        if has_ended && is_answering {
+        if has_ended && (is_answering || self.is_write_blocked) {
             self.client.has_closed.store(true, Ordering::Relaxed);
-            let end = self.end.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED)));
-            ready!(end.as_mut().poll(cx));
+            ready!(self.poll_end(cx));
         }
         Poll::Ready(Ok(()))
     }
@@ -317,7 +311,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
             return self.poll_refuse_url(cx, bytes);
         }
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.check_write_timeout(cx, written)
+        self.note_write(written)
     }
 
     fn poll_write_vectored(
@@ -331,7 +325,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
             return self.poll_refuse_url(cx, bytes);
         }
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, chunks);
-        self.check_write_timeout(cx, written)
+        self.note_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -339,7 +333,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+        ready!(self.note_write(flushed))?;
         // hyper flushes the stream only once its own buffer is empty, so the whole response has been sent.
         if self.client.open.load(Ordering::Relaxed) == 0 && self.client.activity.phase() == Phase::Busy {
             self.client.activity.set(Phase::Idle, now());
@@ -355,7 +350,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncWriteExt as _;
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -368,17 +365,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn write_timeout_applies_only_after_a_large_response() {
-        let stall = Duration::from_secs(30);
-        for (is_large, outcome) in [(false, None), (true, Some(io::ErrorKind::TimedOut))] {
-            let (stream, _unread) = tokio::io::duplex(16);
-            let client = Arc::new(Client::of_unix("test".to_owned()));
-            if is_large {
-                client.note_large_answer();
-            }
-            let mut stream = ClientStream::new(stream, client, stall, Pool::new(0));
-            let writing = tokio::time::timeout(stall * 4, stream.write_all(&[0; 64])).await;
-            assert_eq!(writing.ok().map(|written| written.unwrap_err().kind()), outcome);
-        }
+    async fn eof_is_delayed_while_a_response_waits_for_the_client() {
+        let (ours, mut theirs) = tokio::io::duplex(16);
+        let client = Arc::new(Client::of_unix("test".to_owned()));
+        let _served = client.served();
+        let mut stream = ClientStream::new(ours, client, Pool::new(0));
+        theirs.shutdown().await.unwrap();
+
+        assert!(stream.write_all(&[0; 17]).now_or_never().is_none());
+        assert!(timeout(HALF_CLOSED * 10, stream.read(&mut [0])).await.is_err());
+
+        theirs.read_exact(&mut [0; 16]).await.unwrap();
+        stream.write_all(&[0]).await.unwrap();
+        assert_eq!(timeout(HALF_CLOSED * 2, stream.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

@@ -34,7 +34,6 @@ use warp::http::{HeaderMap, StatusCode};
 
 use crate::backend::Backend;
 use crate::budgets::Share;
-use crate::client::Client;
 use crate::memory::{Memory, WAIT, busy, lost_response};
 use crate::response::{self, HttpResponse};
 use crate::watchers::{WatcherResponses, convert_short, may_keep};
@@ -179,8 +178,7 @@ enum AttemptResult {
 
 impl Answer {
     /// Builds an HTTP response for one client. The body shares the cached chunks instead of copying them.
-    fn send(&self, client: &Client) -> HttpResponse {
-        client.note_large_answer();
+    fn send(&self) -> HttpResponse {
         let length: usize = self.chunks.iter().map(Bytes::len).sum();
         // The stream drops its reference to each chunk once the chunk is sent.
         let chunks = self.chunks.clone().into_iter().map(Ok::<Bytes, std::io::Error>);
@@ -228,14 +226,14 @@ impl Coalescer {
 
     /// Calls the agent and converts its reply to a response. The future for a large response is boxed, so that the
     /// futures of other requests stay small.
-    pub(crate) async fn answer(&self, mut question: Question, client: &Client, share: &Share<'_>) -> HttpResponse {
+    pub(crate) async fn answer(&self, mut question: Question, share: &Share<'_>) -> HttpResponse {
         let arrived = Instant::now();
         let mut is_write = false;
         let call = if is_repeatable(&question.call) {
             if self.cache.has_entries.load(Ordering::Relaxed)
                 && let Some((list, headers)) = self.find_shared(&mut question)
             {
-                let mut response = Box::pin(self.answer_long(list, arrived, None, client, share)).await;
+                let mut response = Box::pin(self.answer_long(list, arrived, None, share)).await;
                 headers.add_to(response.headers_mut());
                 return response;
             }
@@ -259,7 +257,7 @@ impl Coalescer {
                 let is_shared = is_repeatable(&question.call);
                 let list = if is_shared { self.list_of(question) } else { CacheEntry::new(question) };
                 let has_run = is_write && reply.is_ok();
-                let response = Box::pin(self.answer_long(list, arrived, Some(reply), client, share)).await;
+                let response = Box::pin(self.answer_long(list, arrived, Some(reply), share)).await;
                 if has_run && response.status() == StatusCode::SERVICE_UNAVAILABLE { lost_response() } else { response }
             }
         };
@@ -322,7 +320,6 @@ impl Coalescer {
         list: Arc<CacheEntry>,
         arrived: Instant,
         mut reply: Option<Reply>,
-        client: &Client,
         share: &Share<'_>,
     ) -> HttpResponse {
         let is_repeatable = is_repeatable(&list.question.call);
@@ -351,7 +348,7 @@ impl Coalescer {
 
         if let Some(answer) = latest.as_ref() {
             if let Some(meta) = own_meta.filter(|_| answer.source.has_same_entries(&own_source)) {
-                let mut response = answer.send(client);
+                let mut response = answer.send();
                 response::set_meta(&mut response, &meta);
                 return response;
             }
@@ -359,7 +356,7 @@ impl Coalescer {
             // A response from the time in which a query was blocked may lack the change that has woken the query.
             let is_current = answer.asked > arrived && answer.index >= own_meta.map(|meta| meta.index);
             if reply.is_none() && is_current {
-                return answer.send(client);
+                return answer.send();
             }
         }
 
@@ -395,7 +392,7 @@ impl Coalescer {
             *list.used() = Instant::now();
             match made {
                 AttemptResult::Same(mut answer, meta) => {
-                    let mut response = answer.send(client);
+                    let mut response = answer.send();
                     response::set_meta(&mut response, &meta);
                     // The requests that reuse this response need the new index too.
                     if answer.index <= Some(meta.index) {
@@ -405,7 +402,7 @@ impl Coalescer {
                     *latest = Some(answer);
                     return response;
                 }
-                AttemptResult::Long(answer) => return latest.insert(answer).send(client),
+                AttemptResult::Long(answer) => return latest.insert(answer).send(),
                 AttemptResult::Short(response) => return response,
                 AttemptResult::NoRoom(length, kept) => {
                     reply = kept;
@@ -506,8 +503,8 @@ mod tests {
     }
 
     impl Agent {
-        async fn answer(&self, question: Question, client: &Client) -> HttpResponse {
-            self.lists.answer(question, client, &self.budgets.share("", None)).await
+        async fn answer(&self, question: Question) -> HttpResponse {
+            self.lists.answer(question, &self.budgets.share("", None)).await
         }
     }
 
@@ -559,10 +556,6 @@ mod tests {
         }
     }
 
-    fn client() -> Client {
-        Client::of_unix("test".to_owned())
-    }
-
     async fn body(response: HttpResponse) -> Bytes {
         assert_eq!((response.status().as_u16(), &response.headers()["x-consul-index"]), (200, &HeaderValue::from(7)));
         response.into_body().collect().await.unwrap().to_bytes()
@@ -571,12 +564,11 @@ mod tests {
     #[tokio::test]
     async fn identical_requests_share_one_response() {
         let agent = agent();
-        let unread = agent.answer(question(0), &client()).await;
+        let unread = agent.answer(question(0)).await;
         let free = agent.memory.free_for_answers();
         assert_eq!(agent.asked.load(Ordering::SeqCst), 1);
         agent.may_answer.forget_permits(1);
-        let clients: Vec<Client> = (0..50).map(|_| client()).collect();
-        let mut asking = Box::pin(join_all(clients.iter().map(|client| agent.answer(question(0), client))));
+        let mut asking = Box::pin(join_all((0..50).map(|_| agent.answer(question(0)))));
         // All requests arrive before the agent replies to the first.
         std::future::poll_fn(|cx| {
             assert!(asking.as_mut().poll(cx).is_pending());
@@ -598,8 +590,7 @@ mod tests {
     async fn watchers_of_a_key_share_one_body_without_further_calls() {
         for size in [16 << 10, 500 << 10] {
             let agent = agent_with(key(size, Index(7)));
-            let client = client();
-            let responses = join_all((0..20).map(|_| agent.answer(question_for("/v1/kv/k?index=3"), &client))).await;
+            let responses = join_all((0..20).map(|_| agent.answer(question_for("/v1/kv/k?index=3")))).await;
             assert_eq!(agent.asked.load(Ordering::SeqCst), 20);
 
             let mut starts = Vec::new();
@@ -614,12 +605,10 @@ mod tests {
     #[tokio::test]
     async fn woken_query_does_not_get_a_response_from_before_the_change() {
         let agent = agent_with(key(100_000, Index(7)));
-        let client = client();
         let share = agent.budgets.share("", None);
         let list = CacheEntry::new(question_for("/v1/kv/k"));
-        let answer = |arrived, index| {
-            agent.lists.answer_long(Arc::clone(&list), arrived, Some(Ok(key(100_000, index))), &client, &share)
-        };
+        let answer =
+            |arrived, index| agent.lists.answer_long(Arc::clone(&list), arrived, Some(Ok(key(100_000, index))), &share);
 
         // A plain read arrives after the query, and still holds the cache entry when the query wakes.
         let blocked_since = Instant::now();
@@ -636,7 +625,7 @@ mod tests {
     async fn cached_response_is_evicted_after_its_last_use() {
         let agent = agent();
         let all = agent.memory.free_for_answers();
-        let response = agent.answer(question(3), &client()).await;
+        let response = agent.answer(question(3)).await;
         assert!(agent.memory.free_for_answers() < all);
         drop(response);
         while agent.memory.free_for_answers() < all || agent.lists.cache.has_entries.load(Ordering::Relaxed) {
@@ -657,7 +646,7 @@ mod tests {
         write.call = Call::new(put);
 
         let _all = agent.memory.reserve(usize::MAX, Instant::now() + WAIT).await.unwrap();
-        let response = agent.answer(write, &client()).await;
+        let response = agent.answer(write).await;
         assert_eq!(response.status(), 500);
         assert!(!response.headers().contains_key("retry-after"));
         assert_eq!(agent.asked.load(Ordering::SeqCst), 1);
@@ -667,8 +656,8 @@ mod tests {
     async fn request_fails_with_503_if_memory_stays_exhausted() {
         let agent = agent();
         let all = agent.memory.reserve(usize::MAX, Instant::now() + WAIT).await.unwrap();
-        assert_eq!(agent.answer(question(0), &client()).await.status(), 503);
+        assert_eq!(agent.answer(question(0)).await.status(), 503);
         drop(all);
-        assert_eq!(agent.answer(question(0), &client()).await.status(), 200);
+        assert_eq!(agent.answer(question(0)).await.status(), 200);
     }
 }

@@ -270,8 +270,8 @@ impl ConnectionSlots {
             && !client.is_encrypted
         {
             // Closing with unread data would reset the connection. The response fits into the send buffer of a new socket.
-            let _ = rustix::io::read(stream, &mut [0; 4096]);
-            let _ = rustix::io::write(stream, response(full).as_bytes());
+            let _ = rustix::io::read(stream.get_ref(), &mut [0; 4096]);
+            let _ = rustix::io::write(stream.get_ref(), response(full).as_bytes());
         }
     }
 

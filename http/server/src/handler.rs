@@ -290,7 +290,7 @@ impl Handler {
             Box::pin(audit::admit()).await?;
         }
         if let Some(serving) =
-            ChangeStream::new(&question).map(|it| Box::pin(changes::serve(it, &self.context, client, memory)))
+            ChangeStream::new(&question).map(|it| Box::pin(changes::serve(it, &self.context, memory)))
         {
             return serving.await;
         }
@@ -302,7 +302,7 @@ impl Handler {
         if question.has_expression() {
             Box::pin(validate(question.clone(), memory)).await?;
         }
-        Ok(self.lists.answer(question, client, memory).await)
+        Ok(self.lists.answer(question, memory).await)
     }
 
     /// Makes the calls of an expansion, starting with `call`. Fails with status 503 if there is no memory for the rules.

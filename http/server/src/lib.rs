@@ -20,7 +20,7 @@
 //! | `revocation` | closing a stream when its token loses the required permission |
 //! | `hooks`, `served`, `backend`, `options` | the interface to the host process and the agent |
 //! | `audit` | writing audit log records |
-//! | `client`, `request_line`, `long_heads` | per-connection I/O |
+//! | `client`, `request_line`, `long_heads`, `write_timeout` | per-connection I/O |
 //! | `memory`, `response` | the memory pools, and responses in warp's body type |
 
 mod audit;
@@ -52,6 +52,7 @@ mod ui;
 mod unknown_tokens;
 mod warnings;
 mod watchers;
+mod write_timeout;
 
 pub use audit::AuditSink;
 pub use connection_limit::Connections;

@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, duplex};
@@ -17,6 +18,7 @@ use tokio_util::either::Either;
 use tracing::{info, warn};
 
 use crate::client::Client;
+use crate::write_timeout::WriteTimeout;
 
 /// The buffer size of an in-process connection.
 const PIPE_BYTES: usize = 64 << 10;
@@ -41,7 +43,7 @@ pub type Handshake = Arc<dyn Fn(BoxedStream) -> Pin<Box<dyn Future<Output = Secu
 pub type Secured = Result<Option<BoxedStream>, String>;
 
 /// An accepted stream. Most clients use plain TCP, so that case is not boxed and needs no dynamic dispatch.
-pub(crate) type Accepted = Either<TcpStream, BoxedStream>;
+pub(crate) type Accepted = Either<WriteTimeout<TcpStream>, BoxedStream>;
 
 /// A source of HTTP connections: a TCP socket, a Unix socket or an in-process channel.
 pub struct Listener {
@@ -138,8 +140,8 @@ impl Listener {
         matches!(self.socket, Socket::Within(_))
     }
 
-    /// Accepts a connection.
-    pub(crate) async fn accept(&self) -> io::Result<(Accepted, Client)> {
+    /// Accepts a connection. Its writes fail if the client reads nothing for `stall`.
+    pub(crate) async fn accept(&self, stall: Duration) -> io::Result<(Accepted, Client)> {
         match &self.socket {
             Socket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
@@ -147,14 +149,18 @@ impl Listener {
                 // connection is already closed, which the server detects when it serves the connection.
                 let _ = stream.set_nodelay(true);
                 let to = stream.local_addr().ok().map(|to| to.ip());
-                Ok((Either::Left(stream), Client::of_tcp(from, to)))
+                Ok((Either::Left(WriteTimeout::for_socket(stream, stall)), Client::of_tcp(from, to)))
             }
             Socket::Unix(listener, file) => {
                 let (stream, _) = listener.accept().await?;
+                let stream = WriteTimeout::for_socket(stream, stall);
                 Ok((Either::Right(Box::new(stream)), Client::of_unix(file.path.display().to_string())))
             }
             Socket::Within(accepted) => match accepted.lock().await.recv().await {
-                Some(stream) => Ok((Either::Right(Box::new(stream)), Client::of_unix("this process".to_owned()))),
+                Some(stream) => {
+                    let stream = WriteTimeout::for_pipe(stream, stall);
+                    Ok((Either::Right(Box::new(stream)), Client::of_unix("this process".to_owned())))
+                }
                 // All connectors have been dropped.
                 None => std::future::pending().await,
             },

@@ -18,8 +18,7 @@ pub struct Options {
     /// The timeout for receiving a request's headers. It also serves as the idle timeout of a connection. The default
     /// is longer than the idle timeout of common clients, so that the client closes the connection first.
     pub header_timeout: Duration,
-    /// The timeout for a stalled client. It applies while the client sends a request body, or receives a large response
-    /// or a snapshot.
+    /// The timeout for a stalled client. It applies while the client sends a request body or receives a response.
     pub body_stall: Duration,
     /// The maximum size of a value in bytes; see [`lictor_core::config::Limits::value_bytes`].
     pub value_bytes: usize,

@@ -100,7 +100,6 @@ impl Server {
             // Capitalize header names as Consul does, because users search for them with case-sensitive tools.
             .title_case_headers(true);
         let builder = Arc::new(builder);
-        let stall = options.body_stall;
         let heads = Pool::new(head_bytes);
         let slots = ConnectionSlots::new(options);
         let stop = watch::Sender::new(Phase::Serving);
@@ -109,7 +108,7 @@ impl Server {
             let (handler, builder) = (Arc::clone(&handler), Arc::clone(&builder));
             let heads = heads.clone();
             let connection = move |stream: Accepted, client: Arc<Client>, stop| {
-                let stream = ClientStream::new(stream, Arc::clone(&client), stall, heads.clone());
+                let stream = ClientStream::new(stream, Arc::clone(&client), heads.clone());
                 let handler = Arc::clone(&handler);
                 let own_client = Arc::clone(&client);
                 let service = service_fn(move |mut request: Request<Incoming>| {
@@ -143,7 +142,7 @@ impl Server {
                     }
                 }
             };
-            running.spawn(accept(listener, slots.clone(), stop.subscribe(), connection));
+            running.spawn(accept(listener, options.body_stall, slots.clone(), stop.subscribe(), connection));
         }
         Self { stop, shared, connections: Connections(slots), listeners: running, remaining: Vec::new() }
     }
@@ -223,6 +222,7 @@ where
 /// Accepts connections until the server stops. Returns the tasks of the connections that are still open.
 async fn accept<C, Fut>(
     listener: Listener,
+    stall: Duration,
     slots: ConnectionSlots,
     stop: watch::Receiver<Phase>,
     connection: C,
@@ -238,7 +238,7 @@ where
         let accepted = tokio::select! {
             biased;
             phase = &mut stopped => Err(phase),
-            accepted = listener.accept() => Ok(accepted),
+            accepted = listener.accept(stall) => Ok(accepted),
         };
         let accepted = match accepted {
             Ok(accepted) => accepted,

@@ -39,13 +39,13 @@ use lictor_core::dns;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::descriptors::Share;
 use crate::refusals::Refusals;
-use crate::{GossipSockets, Handle, random_seed};
+use crate::{GossipSockets, Handle, platform, random_seed};
 pub use counts::Counts;
 use datagrams::Datagrams;
 use message::Transport;
@@ -66,6 +66,16 @@ const MAX_WAITING: usize = 4096;
 /// The timeout for computing a DNS answer. The next constant, `IDLE_TIMEOUT`, applies to idle TCP connections.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time that a TCP client has to make room for one response.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The limit for unsent bytes in a TCP socket. Without it, the kernel would queue megabytes of responses, and a write
+/// would block until the client has read a third of them.
+const UNSENT_BYTES: u32 = 4 << 10;
+
+/// The maximum number of accepted TCP connections that wait for a slot. They use the reserve of descriptors.
+const MAX_WAITING_CONNECTIONS: usize = 8;
 
 /// How long a draining server waits for the first query of a TCP connection that it has accepted.
 const FIRST_QUERY_GRACE: Duration = Duration::from_millis(250);
@@ -215,6 +225,7 @@ impl Server {
             // Expensive queries may use at most half of the CPUs, so that other work is not starved.
             slots: Slots::new((processors / 2).max(1), MAX_WAITING_FOR_SLOT),
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
+            waiting_connections: Arc::new(Semaphore::new(MAX_WAITING_CONNECTIONS)),
             recursing: Recursing::new(Share::Recursors.size()),
             started: Instant::now(),
         });
@@ -326,9 +337,24 @@ struct Resolver {
     slots: Slots,
     /// The permits for pending UDP queries. A query holds one permit if it cannot be answered immediately.
     waiting: Arc<Semaphore>,
+    /// The permits for TCP connections that wait for a slot.
+    waiting_connections: Arc<Semaphore>,
     recursing: Recursing,
     /// The instant from which the phases of TCP connections are timed.
     started: Instant,
+}
+
+/// The place of a TCP connection that has just been accepted.
+enum Place {
+    Slot(Slot),
+    /// A permit to wait for a slot.
+    Waiting(OwnedSemaphorePermit),
+}
+
+/// A TCP connection that gets no slot.
+struct Refused {
+    from: SocketAddr,
+    full: Full,
 }
 
 impl Resolver {
@@ -383,34 +409,28 @@ impl Resolver {
             let accepted = tokio::select! {
                 biased;
                 () = draining.begun() => break,
-                Some(_) = connections.join_next() => continue,
+                Some(ended) = connections.join_next() => {
+                    if let Ok(Err(Refused { from, full })) = ended {
+                        refusals.note(from, format_args!("{full}"));
+                    }
+                    continue;
+                }
                 accepted = listener.accept() => accepted,
                 never = refusals.report() => match never {},
             };
             match accepted {
-                Ok((stream, from)) => {
-                    let slot = match self.take_slot(&table, from.ip().to_canonical()).await {
-                        Ok(slot) => slot,
-                        Err(full) => {
-                            refusals.note(from, format_args!("{full}"));
-                            continue;
-                        }
-                    };
-                    let resolver = Arc::clone(&self);
-                    let draining = draining.clone();
-                    connections.spawn(async move {
-                        let ended = tokio::select! {
-                            biased;
-                            ended = resolver.serve_connection(stream, from.ip(), slot.activity(), &draining) => ended,
-                            () = slot.evicted(|| tokio::time::sleep(SETTLE)) => {
-                                Err(io::Error::other("it was unused, and the connection limit has been reached"))
-                            }
-                        };
-                        if let Err(error) = ended {
-                            tracing::debug!("dns: connection from {from} ended: {error}");
-                        }
-                    });
-                }
+                Ok((stream, from)) => match self.find_place(&table, from.ip().to_canonical()).await {
+                    Ok(place) => {
+                        connections.spawn(Arc::clone(&self).serve_in(
+                            place,
+                            stream,
+                            from,
+                            table.clone(),
+                            draining.clone(),
+                        ));
+                    }
+                    Err(full) => refusals.note(from, format_args!("{full}")),
+                },
                 Err(error) => {
                     tracing::warn!("dns: cannot accept connections: {error}");
                     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -418,6 +438,57 @@ impl Resolver {
             }
         }
         while connections.join_next().await.is_some() {}
+    }
+
+    /// Finds a place for a new TCP connection. All later connections wait for this function, so it waits only while
+    /// they could not get a slot either.
+    async fn find_place(&self, table: &ConnectionTable, from: IpAddr) -> Result<Place, Full> {
+        loop {
+            let now = self.started.elapsed();
+            let full = match table.enter(Some(from), now, Urgency::Now) {
+                Ok(slot) => return Ok(Place::Slot(slot)),
+                Err(full) => full,
+            };
+            if full.outlook == Outlook::Closing {
+                tokio::time::sleep(SETTLE).await;
+            } else if full.is_per_address {
+                return Err(full);
+            } else if let Ok(permit) = Arc::clone(&self.waiting_connections).try_acquire_owned() {
+                return Ok(Place::Waiting(permit));
+            } else if table.has_unused_below(from, now) {
+                return Err(full);
+            } else {
+                tokio::time::sleep(SETTLE * 10).await;
+            }
+        }
+    }
+
+    /// Serves a TCP connection once it has a slot. Fails if its address reaches its own limit during the wait.
+    async fn serve_in(
+        self: Arc<Self>,
+        place: Place,
+        stream: TcpStream,
+        from: SocketAddr,
+        table: ConnectionTable,
+        draining: Draining,
+    ) -> Result<(), Refused> {
+        let slot = match place {
+            Place::Slot(slot) => slot,
+            Place::Waiting(_permit) => {
+                self.take_slot(&table, from.ip().to_canonical()).await.map_err(|full| Refused { from, full })?
+            }
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = self.serve_connection(stream, from.ip(), slot.activity(), &draining) => ended,
+            () = slot.evicted(|| tokio::time::sleep(SETTLE)) => {
+                Err(io::Error::other("it was unused, and the connection limit has been reached"))
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!("dns: connection from {from} ended: {error}");
+        }
+        Ok(())
     }
 
     /// Takes a slot for a TCP connection. At the total limit, waits until a connection closes or can be evicted.
@@ -439,6 +510,9 @@ impl Resolver {
         activity: &Activity,
         draining: &Draining,
     ) -> io::Result<()> {
+        if let Err(error) = platform::limit_unsent(&stream, UNSENT_BYTES) {
+            tracing::debug!("dns: cannot set TCP_NOTSENT_LOWAT on a connection: {error}");
+        }
         // A client repeats a query if a used connection closes, but reports a failure if a new one does.
         let mut grace = FIRST_QUERY_GRACE;
         loop {
@@ -465,7 +539,7 @@ impl Resolver {
             let Some(answer) = answering else { return Ok(()) };
             let length = u16::try_from(answer.len()).expect("TCP responses are truncated to fit a 16-bit length");
             let framed = [&length.to_be_bytes()[..], &answer].concat();
-            timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await??;
+            timeout(WRITE_TIMEOUT, stream.write_all(&framed)).await??;
             if draining.has_begun() {
                 return Ok(());
             }

@@ -577,6 +577,7 @@ fn snapshot(request: &snapshot::Request) -> Line {
         snapshot::Request::Read { id, number, .. } => {
             internal("snapshot/read").params("id", [id]).params("chunk", [number])
         }
+        snapshot::Request::Cancel { id, .. } => internal("snapshot/cancel").params("id", [id]),
         snapshot::Request::Restore { id, step } => {
             let line = internal("snapshot/restore").params("id", [id]);
             match step {

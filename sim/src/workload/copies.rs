@@ -1,6 +1,7 @@
 //! Simulates operators who download a datacenter's snapshot in chunks. They download through any agent, including
 //! client agents and agents in other datacenters. Each snapshot must match the committed log. It must also include
-//! every change that clients had seen when the download began.
+//! every change that clients had seen when the download began. Some operators cancel their download, after which no
+//! server may still hold it.
 
 use lictor_api::SnapshotDownload;
 use lictor_core::api::snapshot::Piece;
@@ -56,6 +57,8 @@ counts! {
         repeated: "chunks requested again",
         /// Downloads that received their last chunk.
         complete: "completed",
+        /// Downloads whose cancellation was confirmed.
+        cancelled: "cancelled",
     }
 }
 
@@ -67,6 +70,19 @@ struct Copy {
     decoder: Decoder,
     /// The lowest index that the snapshot may have.
     low: Option<Index>,
+    /// Whether a server has confirmed the download's cancellation.
+    is_cancelled: bool,
+}
+
+impl Copy {
+    fn new(id: Uuid) -> Self {
+        Self { id, download: SnapshotDownload::new(id), decoder: Decoder::new(), low: None, is_cancelled: false }
+    }
+
+    /// Returns whether the operator gives up after the first chunk. The random ID decides.
+    const fn is_impatient(&self) -> bool {
+        self.id.as_u128().is_multiple_of(4)
+    }
 }
 
 /// The snapshot download workload, which runs one download at a time.
@@ -84,19 +100,31 @@ impl Copies {
         Ask::new(request).within(TIMEOUT).into()
     }
 
+    fn cancel(&mut self, copy: Copy) -> Step {
+        let request = copy.download.cancel(ReadOptions::default());
+        self.current = Some(copy);
+        Ask::new(request).within(TIMEOUT).into()
+    }
+
     /// Handles a received chunk. After the last chunk, checks the complete snapshot.
     fn take(&mut self, world: &World, mut copy: Copy, piece: &Piece) -> Result<Option<Step>, String> {
         if copy.download.accept(piece).is_err() {
             return Ok(None);
         }
         let name = format!("snapshot download {} (index {})", copy.id, piece.index);
+        require!(
+            !copy.is_cancelled,
+            "copy/cancel-frees-slot",
+            [],
+            "a server still holds {name} after its cancellation"
+        );
         let low = copy.low.unwrap_or_default();
         require!(piece.index >= low, "copy/is-current", [], "{name} is stale: clients had already seen index {low}");
         copy.decoder
             .feed(&piece.bytes)
             .map_err(|why| violation!("copy/chunk-valid", [], "a chunk of {name} is invalid: {why}"))?;
         if !piece.is_last {
-            return Ok(Some(self.request(copy)));
+            return Ok(Some(if copy.is_impatient() { self.cancel(copy) } else { self.request(copy) }));
         }
         let saved = copy.decoder.finish().map_err(|why| violation!("copy/readable", [], "{name}: {why}"))?;
         require!(
@@ -117,7 +145,7 @@ impl Traffic for Copies {
     fn next(&mut self, _: &mut World, turn: Turn<'_>) -> Option<Step> {
         self.counts.begun += 1;
         let id = turn.rng.uuid();
-        Some(self.request(Copy { id, download: SnapshotDownload::new(id), decoder: Decoder::new(), low: None }))
+        Some(self.request(Copy::new(id)))
     }
 
     fn answered(
@@ -131,6 +159,12 @@ impl Traffic for Copies {
         copy.low.get_or_insert(call.low());
         match answer {
             Answer::Reply(Ok(Response::SnapshotPiece(Read { value, .. }))) => self.take(world, copy, &value),
+            // The request for the next chunk shows whether the download is gone.
+            Answer::Reply(Ok(Response::Done(_))) => {
+                self.counts.cancelled += 1;
+                copy.is_cancelled = true;
+                Ok(Some(self.request(copy)))
+            }
             // A chunk can always be requested again, even through a different agent.
             Answer::TimedOut | Answer::Disconnected if turn.rng.one_in(2) => {
                 self.counts.repeated += 1;

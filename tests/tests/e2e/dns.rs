@@ -381,6 +381,49 @@ fn silent_tcp_connections_make_room_for_a_query() {
     assert_eq!(start[2..], 7_u16.to_be_bytes());
 }
 
+#[tokio::test]
+async fn waiting_tcp_connections_block_no_other_address() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::timeout;
+
+    // A recursor that never answers keeps connections busy. The agent accepts 32 connections.
+    let recursor = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("-recursor={}", recursor.local_addr().unwrap());
+    let patience = r#"-hcl=dns_config { recursor_timeout = "10s" }"#;
+    let agent = Agent::start_with_files(1024, &["-dev", "-dns-port=0", &address, patience]);
+    agent.wait_for_leader();
+    let to: SocketAddr = format!("127.0.0.1:{}", port(&agent)).parse().unwrap();
+    let connect = async |last: u8| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, last], 0).into()).unwrap();
+        socket.connect(to).await.unwrap()
+    };
+    let ask = async |last: u8, name: &str| {
+        let mut connection = connect(last).await;
+        let question = question(7, name, A);
+        connection.write_u16(question.len() as u16).await.unwrap();
+        connection.write_all(&question).await.unwrap();
+        connection
+    };
+
+    let mut busy = Vec::new();
+    let mut others = Vec::new();
+    for _ in 0..20 {
+        busy.push(ask(20, "example.com").await);
+        timeout(TIMEOUT, recursor.recv_from(&mut [0; 512])).await.unwrap().unwrap();
+    }
+    // Twelve unused connections fill the table. Twelve more of the busiest address exceed the room for waiting ones.
+    for last in [[21; 12], [20; 12]].concat() {
+        others.push(connect(last).await);
+    }
+
+    let mut newcomer = ask(30, "consul.service.consul").await;
+    assert!(timeout(TIMEOUT, newcomer.read_u16()).await.unwrap().unwrap() > 0);
+    let first = busy.swap_remove(0).into_std().unwrap();
+    let is_still_busy = first.peek(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
+    assert!(is_still_busy, "the new address has waited until a busy connection was finished");
+}
+
 #[test]
 fn small_queries_do_not_wait_behind_large_responses() {
     const LONG: u16 = 10;

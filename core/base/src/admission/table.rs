@@ -210,6 +210,15 @@ impl ConnectionTable {
         Ok(Slot { table: self.clone(), address, number, activity })
     }
 
+    /// Returns whether an address with fewer connections than `address` has an unused one. A new connection of another
+    /// address can then enter a full table, although one of `address` cannot.
+    #[must_use]
+    pub fn has_unused_below(&self, address: IpAddr, now: Duration) -> bool {
+        let table = self.lock();
+        let own = table.groups.get(&Some(address)).map_or(0, Group::len);
+        table.groups.values().any(|group| group.len() < own && choose(group, now, Urgency::Now, true).is_ok())
+    }
+
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -129,7 +129,9 @@ macro_rules! kind_of {
                 | Operator::AutopilotHealth => Kind::Operate,
             },
             Request::Snapshot(request) => match request {
-                Snapshot::Save { read } | Snapshot::Read { read, .. } => Kind::Read(Source::Cluster, read),
+                Snapshot::Save { read } | Snapshot::Read { read, .. } | Snapshot::Cancel { read, .. } => {
+                    Kind::Read(Source::Cluster, read)
+                }
                 Snapshot::Restore { .. } => Kind::Write,
             },
         }

@@ -41,6 +41,14 @@ pub enum Request {
         /// The step to perform.
         step: Step,
     },
+    /// Ends an unfinished download, so that it does not count towards the server's limit until it expires. The request
+    /// also succeeds if the server does not know the download.
+    Cancel {
+        /// The ID of the download.
+        id: Uuid,
+        /// The consistency mode of the download, which selects the server. The request never blocks.
+        read: ReadOptions,
+    },
 }
 
 /// The mask that extracts the `generation` index from a conditional restore's ID. The index occupies the ID's lowest 62

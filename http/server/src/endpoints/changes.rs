@@ -17,7 +17,6 @@ use warp::http::{HeaderValue, StatusCode};
 
 use crate::backend::Backend;
 use crate::budgets::Share;
-use crate::client::Client;
 use crate::exchange::Context;
 use crate::memory::{BUSY, Held, Memory, WAIT, busy};
 use crate::response::{self, HttpResponse, Refusal};
@@ -45,7 +44,6 @@ struct Driver {
 pub(crate) async fn serve(
     changes: ChangeStream,
     context: &Context,
-    client: &Client,
     share: &Share<'_>,
 ) -> Result<HttpResponse, HttpResponse> {
     let content_type = HeaderValue::from_static(changes.content_type());
@@ -58,8 +56,6 @@ pub(crate) async fn serve(
         }
         (opened, _) => opened?,
     };
-    // Enable the write timeout, so that a client that stops reading is disconnected.
-    client.note_large_answer();
 
     let rest = stream::unfold((changes, driver), |(changes, driver)| async move {
         if changes.is_finished() {

@@ -29,6 +29,7 @@ use uuid::Uuid;
 use warp::http::StatusCode;
 
 use crate::backend::{self, Backend};
+use crate::client::HALF_CLOSED;
 use crate::exchange::Exchange;
 use crate::request_body::{self, Announced, Body};
 use crate::response::{self, HttpResponse, Refusal};
@@ -39,6 +40,9 @@ use lictor_archive::consul::{self, LeftOut};
 /// The maximum number of concurrent saves. `RESTORES` is the corresponding limit for restores.
 const SAVES: usize = 8;
 const RESTORES: usize = 4;
+/// How long a save waits for a slot. A client that gives up before the response looks like one that has half-closed
+/// its connection, so its slot becomes free only after the grace period.
+const SLOT_WAIT: Duration = HALF_CLOSED.saturating_add(Duration::from_secs(1));
 /// The size in bytes of each chunk in the outgoing queue. `QUEUE` is the length of that queue.
 const CHUNK_BYTES: usize = 64 << 10;
 const QUEUE: usize = 16;
@@ -54,7 +58,7 @@ const DISCARD_BYTES: u64 = 64 << 20;
 pub(crate) struct Limits {
     /// The maximum size of an archive in bytes. The same limit applies to the uncompressed state in the archive.
     pub(crate) bytes: u64,
-    /// The timeout for a client that stops sending or receiving an archive.
+    /// The timeout for a client that stops sending an archive.
     pub(crate) stall: Duration,
     /// The directory that holds archives until they are verified.
     pub(crate) spool: PathBuf,
@@ -74,8 +78,9 @@ impl Limits {
     }
 
     /// Acquires a permit to save a snapshot.
-    fn save(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        Arc::clone(&self.saves).try_acquire_owned().map_err(|_| busy("saved", SAVES))
+    async fn save(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        let acquired = timeout(SLOT_WAIT, Arc::clone(&self.saves).acquire_owned()).await;
+        acquired.ok().and_then(Result::ok).ok_or_else(|| busy("saved", SAVES))
     }
 
     /// Acquires a permit to restore a snapshot.
@@ -92,9 +97,9 @@ fn busy(what: &str, limit: usize) -> Refusal {
 pub(super) async fn send_archive(exchange: Exchange<'_>, limits: &Limits) -> Result<HttpResponse, HttpResponse> {
     let call = &exchange.context.call;
     let read = exchange.params.read_at_once().map_err(Refusal::into_response)?;
-    let permit = limits.save().map_err(Refusal::into_response)?;
+    let permit = limits.save().await.map_err(Refusal::into_response)?;
     let saving = exchange.call(Request::Save { read: read.clone() });
-    Ok(send(current_state(&saving, &read, limits, call).await?, limits, permit))
+    Ok(send(current_state(&saving, &read, limits, call).await?, permit))
 }
 
 /// Takes a snapshot of this server's state, or downloads one. `template` selects the token and the datacenter.
@@ -188,7 +193,15 @@ enum State {
 impl State {
     fn write(&self, out: &mut Outbound) -> io::Result<()> {
         match self {
-            Self::Own(image) => archive::write(image, out),
+            Self::Own(image) => {
+                // Measuring a large state takes seconds, in which no write would notice a disconnected client.
+                let chunks = image.pieces().take_while(|_| !out.queue.is_closed());
+                let size = chunks.map(|chunk| chunk.len() as u64).sum();
+                if out.queue.is_closed() {
+                    return Err(disconnected());
+                }
+                archive::write_state((image.index, image.term), size, image.pieces(), out)
+            }
             Self::Fetched { index, term, size, file } => {
                 let pieces = Box::new(fetch::pieces(Arc::clone(file), *size));
                 archive::write_state((*index, *term), *size, pieces, out)
@@ -199,9 +212,9 @@ impl State {
 }
 
 /// Returns a response that streams the state as an archive.
-fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> HttpResponse {
+fn send(read: Read<State>, permit: OwnedSemaphorePermit) -> HttpResponse {
     let (sender, mut queue) = mpsc::channel(QUEUE);
-    let mut out = Outbound { chunk: BytesMut::new(), queue: sender, stall: limits.stall, runtime: Handle::current() };
+    let mut out = Outbound { chunk: BytesMut::new(), queue: sender };
     let Read { meta, value: state } = read;
     spawn_blocking(move || {
         let written = state.write(&mut out).and_then(|()| out.end());
@@ -224,22 +237,20 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
     response::stream(&meta, "application/x-gzip", pieces)
 }
 
-/// A blocking `Write` implementation that sends chunks to the outgoing queue.
+/// A blocking `Write` implementation that sends chunks to the outgoing queue. It needs no timeout, because the queue
+/// closes when the connection drops a stalled client.
 struct Outbound {
     chunk: BytesMut,
     queue: mpsc::Sender<io::Result<Option<Bytes>>>,
-    stall: Duration,
-    runtime: Handle,
+}
+
+fn disconnected() -> io::Error {
+    io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected or stopped reading")
 }
 
 impl Outbound {
     fn push(&self, chunk: Option<Bytes>) -> io::Result<()> {
-        let pushed = self.runtime.block_on(timeout(self.stall, self.queue.send(Ok(chunk))));
-        match pushed {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading the snapshot")),
-        }
+        self.queue.blocking_send(Ok(chunk)).map_err(|_| disconnected())
     }
 
     fn end(&mut self) -> io::Result<()> {

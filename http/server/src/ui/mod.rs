@@ -204,7 +204,7 @@ impl Ui {
             return send::see_other(&place.to(Page::Folder(folder)).to_string());
         }
         if !is_post && let Page::KeyTool(KeyTool::Export, prefix) = &place.page {
-            return keys::export(visitor, prefix, visit.client).await;
+            return keys::export(visitor, prefix).await;
         }
         if !is_post && let Some(seen) = Cursor::of(visit.headers) {
             let update = tokio::select! {
@@ -212,7 +212,7 @@ impl Ui {
                 () = visit.client.draining() => None,
             };
             return match update {
-                Some(update) => send::page(StatusCode::OK, update, memory, visit.client).await,
+                Some(update) => send::page(StatusCode::OK, update, memory).await,
                 None => send::unchanged(),
             };
         }
@@ -231,6 +231,6 @@ impl Ui {
         let page = render::render(visitor, draft).await;
         let status = flash.as_ref().and_then(|flash| flash.failure).unwrap_or(page.content.status);
         let document = frame::document(visitor, &page, &banner, flash.as_ref(), Cursor::new(&banner, &page));
-        send::page(status, document, memory, visit.client).await
+        send::page(status, document, memory).await
     }
 }

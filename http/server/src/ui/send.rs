@@ -12,7 +12,6 @@ use warp::http::header::{
 };
 use warp::http::{HeaderValue, StatusCode};
 
-use crate::client::Client;
 use crate::memory::{self, Memory};
 use crate::response::{self, HttpResponse};
 use lictor_api::UiPath;
@@ -80,7 +79,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 /// Returns the response for a page. A large page counts towards the memory limit for responses.
-pub(super) async fn page(status: StatusCode, page: Html, memory: &Memory, client: &Client) -> HttpResponse {
+pub(super) async fn page(status: StatusCode, page: Html, memory: &Memory) -> HttpResponse {
     let html = page.into_string();
     let body = if html.len() <= CHUNK_BYTES {
         Bytes::from(html)
@@ -88,7 +87,6 @@ pub(super) async fn page(status: StatusCode, page: Html, memory: &Memory, client
         // Do not wait for memory. During the wait, the rendered page would use memory without counting towards the
         // limit.
         let Some(memory) = memory.reserve(html.len(), Instant::now()).await else { return memory::busy() };
-        client.note_large_answer();
         Bytes::from_owner(Counted { html, _memory: memory })
     };
     response(status, "text/html; charset=utf-8", "no-store", body)

@@ -120,6 +120,53 @@ async fn download_restarts_if_a_chunk_comes_from_another_snapshot() {
 }
 
 #[tokio::test]
+async fn abandoned_download_is_cancelled_at_the_leader() {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&requests);
+    let server = Server::start(move |call: Call| {
+        let seen = Arc::clone(&seen);
+        async move {
+            match call.request {
+                api::Request::Snapshot(request @ (Request::Read { .. } | Request::Cancel { .. })) => {
+                    seen.lock().unwrap().push(request);
+                    std::future::pending().await
+                }
+                _ => Err(Error::NoStateHere([10, 0, 0, 1].into())),
+            }
+        }
+    });
+    let mut client = server.client();
+    client.write(b"GET /v1/snapshot HTTP/1.1\r\nHost: x\r\n\r\n").await;
+    client::until(|| requests.lock().unwrap().len() == 1).await;
+    drop(client);
+    client::until(|| requests.lock().unwrap().len() == 2).await;
+    let requests = requests.lock().unwrap();
+    assert!(
+        matches!(&requests[..], [Request::Read { id, .. }, Request::Cancel { id: cancelled, .. }] if id == cancelled),
+        "{requests:?}"
+    );
+}
+
+#[tokio::test]
+async fn download_waits_for_a_slot_at_the_leader() {
+    let state = Bytes::from(bytes(&image(Vec::new())));
+    let attempts = AtomicUsize::new(0);
+    let server = Server::start(move |call: Call| {
+        ready(match call.request {
+            api::Request::Snapshot(Request::Read { .. }) if attempts.fetch_add(1, Ordering::Relaxed) == 0 => {
+                Err(Error::Busy { what: lictor_core::error::Busy::Snapshots, limit: 8 })
+            }
+            api::Request::Snapshot(Request::Read { .. }) => {
+                let value = Piece { index: Index(5), term: Term(2), bytes: state.clone(), is_last: true };
+                Ok(Response::SnapshotPiece(Read { meta: ReadMeta::default(), value }))
+            }
+            _ => Err(Error::NoStateHere([10, 0, 0, 1].into())),
+        })
+    });
+    assert_eq!(server.client().get("/v1/snapshot").await.status, 200);
+}
+
+#[tokio::test]
 async fn download_fails_after_three_mixed_attempts() {
     let server = server_with_mixed_downloads(3);
     let failed = server.client().get("/v1/snapshot").await;
@@ -194,6 +241,8 @@ async fn oversized_archive_is_rejected() {
 struct Counts {
     /// The number of chunks produced.
     made: AtomicUsize,
+    /// The number of chunk iterators that have been created.
+    begun: AtomicUsize,
     /// The number of chunk iterators that have been dropped.
     ended: AtomicUsize,
 }
@@ -214,6 +263,7 @@ fn counted(chunks: u64) -> (Arc<Counts>, Image) {
     let counts = Arc::new(Counts::default());
     let (counting, piece) = (counts.clone(), noise());
     let image = Image::new(Index(5), Term(2), move || {
+        counting.begun.fetch_add(1, Ordering::SeqCst);
         let (taken, piece) = (Taken(counting.clone()), piece.clone());
         Box::new((0..chunks).map(move |_| {
             taken.0.made.fetch_add(1, Ordering::SeqCst);
@@ -266,6 +316,6 @@ async fn disconnected_client_frees_its_permit() {
         answer = last.get("/v1/snapshot").await;
     }
     assert_eq!(archive::read(&*answer.body, u64::MAX, |_| Ok(())).unwrap().size, chunks << 20);
-    client::until(|| counts.ended.load(Ordering::SeqCst).is_multiple_of(2)).await;
+    client::until(|| counts.ended.load(Ordering::SeqCst) == counts.begun.load(Ordering::SeqCst)).await;
     assert!(steps.lock().unwrap().is_empty());
 }

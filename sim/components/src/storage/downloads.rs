@@ -1,7 +1,7 @@
-//! Tests chunked snapshot downloads from a single server. The test retries chunks, skips chunks, pauses, and exceeds
-//! the limit on concurrent downloads.
+//! Tests chunked snapshot downloads from a single server. The test retries chunks, skips chunks, pauses, cancels, and
+//! exceeds the limit on concurrent downloads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lictor_core::api::snapshot::{Piece, Request};
@@ -72,6 +72,7 @@ fn record(download: &mut Download, number: usize, piece: &Piece) -> CheckOutcome
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
     let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
     let mut open = BTreeMap::<Uuid, Download>::new();
+    let mut cancelled = BTreeSet::new();
     let mut started = 0;
     for _ in 0..120 {
         if rng.one_in(15) {
@@ -79,10 +80,19 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
             open.retain(|_, download| cluster.now < download.asked + IDLE);
         }
         let id = Uuid::from_u128(rng.between(1, 12).into());
+        if rng.one_in(50) {
+            cluster.must(0, Request::Cancel { id, read: ReadOptions::default() })?;
+            open.remove(&id);
+            cancelled.insert(id);
+            exercised!("storage/downloads: cancelled");
+        }
         let served = open.get(&id).map_or(0, |download| download.chunks.len());
         let number = (served + *rng.pick(&[0, 1, 1, 2, 2, 2, 3])).saturating_sub(2);
         let request = Request::Read { id, number: number as u32, read: ReadOptions::default() };
-        match (cluster.try_call(0, request), admit(&mut open, id, number, cluster.now)) {
+        let reply = cluster.try_call(0, request);
+        let expected =
+            if cancelled.contains(&id) { Err(Error::SnapshotGone) } else { admit(&mut open, id, number, cluster.now) };
+        match (reply, expected) {
             (Some(Ok(Response::SnapshotPiece(read))), Ok(download)) => {
                 started += usize::from(download.chunks.is_empty());
                 record(download, number, &read.value)?;

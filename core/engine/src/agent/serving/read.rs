@@ -8,6 +8,7 @@ use crate::agent::Agent;
 use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::calls::failover::{Failover, NEXT_DATACENTER_AFTER};
 use crate::agent::calls::{Caller, OpenCall, Stage};
+use crate::agent::storage::{ChunkRequest, Downloader};
 use crate::api::{
     Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, health, kv, operator, session, snapshot,
 };
@@ -187,16 +188,24 @@ impl Agent {
     fn answer_from_view(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.current(ticket) else { return };
         let reply = match (&open.call.request, &open.caller) {
-            (Request::Snapshot(snapshot::Request::Read { id, number, .. }), _) => {
+            (Request::Snapshot(snapshot::Request::Read { id, number, .. }), caller) => {
+                let reader = match *caller {
+                    Caller::Peer { peer, origin, .. } => Some(Downloader { peer, run: origin }),
+                    Caller::Client(_) | Caller::Internal(_) => None,
+                };
                 let meta = ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta() };
                 let chunk = self.storage.snapshots.serve_chunk(
                     &self.cx,
                     &self.store,
                     || (self.raft.snapshot_meta(), self.view.origin()),
-                    (*id, *number),
+                    ChunkRequest { id: *id, number: *number, from: reader },
                 );
                 let reply = chunk.map(|value| Response::SnapshotPiece(Read { meta, value }));
                 return self.calls.reply(ticket, reply);
+            }
+            (Request::Snapshot(snapshot::Request::Cancel { id, .. }), _) => {
+                self.storage.snapshots.cancel_download(*id);
+                Some(Response::Done(true))
             }
             // Return only the index. The server that forwarded the call takes the snapshot itself once it has applied
             // this index.
@@ -288,6 +297,7 @@ impl Agent {
             blocked_ports: self.diagnosis.server_ports.blocked().cloned(),
             has_reached_server: self.diagnosis.server_ports.has_answered,
             is_replacing: self.is_replacing,
+            has_lost_files: self.storage.is_suspended(),
             turnover: self.turnover,
             quota: self.quota(),
         };

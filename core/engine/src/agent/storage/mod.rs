@@ -1,12 +1,18 @@
 //! The agent's storage state machine, which manages the log writer, the log mark and snapshots. In each batch, the
 //! `Agent` hands over the raft state that must be persisted.
 
+mod integrity;
 mod log_mark;
+mod rewrite;
 mod snapshots;
+mod space;
 
+use integrity::Watch;
 use log_mark::LogMarker;
-pub(super) use snapshots::Receipt;
+pub(super) use rewrite::Memory;
 use snapshots::Snapshots;
+pub(super) use snapshots::{ChunkRequest, Downloader, Receipt};
+use space::Space;
 
 use super::context::Context;
 use super::file_tasks::SnapshotTask;
@@ -19,6 +25,7 @@ use crate::protocol::Protocol;
 use crate::raft::{Entry, UnstableEntries};
 use crate::recovery::{PEERS, Recovered, needed};
 use crate::state::snapshot::Snapshot;
+use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
 /// How long the commit index may stay unsaved. Stale reads after a restart can miss the writes of this period.
@@ -29,6 +36,7 @@ const SAVE_COMMIT_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct Storage {
     writer: Writer,
     pub(super) snapshots: Snapshots,
+    space: Space,
     /// The number of bytes that this batch has added to the log. These bytes need disk space but have not been written
     /// yet.
     batch_bytes: usize,
@@ -44,7 +52,10 @@ pub(super) struct Storage {
     /// Whether the operator's `raft/peers.json` is still on disk.
     peers_recovery_pending: bool,
     marker: LogMarker,
-    /// The writes that wait for the log's identity to be durable, or `None` if writes need not wait.
+    watch: Watch,
+    /// Whether writes must wait for the log's identity to be durable.
+    awaits_identity: bool,
+    /// The writes that wait for the log's identity or for the end of a suspension, or `None` if writes need not wait.
     held: Option<Vec<Write>>,
     /// The time at which the commit index is written, unless another write saves it earlier.
     commit_due: Option<Instant>,
@@ -57,6 +68,7 @@ impl Storage {
         Self {
             writer,
             snapshots: Snapshots::new(recovered),
+            space: Space::default(),
             batch_bytes: 0,
             lacks_reserved_space: false,
             full_since: None,
@@ -64,6 +76,8 @@ impl Storage {
             unhealthy_since: None,
             peers_recovery_pending: recovered.forced.is_some(),
             marker: LogMarker::new(recovered),
+            watch: Watch::default(),
+            awaits_identity: false,
             held: None,
             commit_due: None,
         }
@@ -75,12 +89,63 @@ impl Storage {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let next = Instant::earlier(self.writer.poll_timeout(), self.snapshots.poll_timeout());
+        let reservation = self.writer.poll_timeout().filter(|_| !self.is_suspended());
+        let next = Instant::earlier(reservation, self.snapshots.poll_timeout());
         Instant::earlier(Instant::earlier(next, self.marker.poll_timeout()), self.commit_due)
     }
 
     pub(super) fn handle_reserved(&mut self, now: Instant, file: &str, size: u64, granted: bool) {
+        if !granted {
+            self.space.handle_refused(now, self.used_bytes() + self.writer.requested_bytes());
+        }
         self.writer.handle_reserved(now, file, size, granted);
+    }
+
+    /// Handles the driver's measurement of the free space, which is `None` if it has failed.
+    pub(super) fn handle_free_space(&mut self, bytes: Option<u64>) {
+        self.space.handle_measured(self.used_bytes(), bytes);
+    }
+
+    /// Returns the size of the log and the snapshots on disk.
+    fn used_bytes(&self) -> u64 {
+        self.writer.disk_bytes() + self.snapshots.disk_bytes()
+    }
+
+    /// Returns by how much the log's files may grow, or `None` unless a snapshot in progress needs the other space.
+    fn spare_bytes(&self) -> Option<u64> {
+        let written = self.snapshots.own_bytes()?;
+        self.space.spare_bytes(self.used_bytes(), written)
+    }
+
+    /// Adapts the files to the free space. Returns whether a snapshot is due to free some of it.
+    pub(super) fn manage_space(&mut self, cx: &mut Context, store: &Store) -> bool {
+        if self.is_suspended() {
+            return false;
+        }
+        // A copy-on-write file system may grant every reservation and still refuse the writes.
+        if self.lacks_reserved_space {
+            self.space.handle_refused(cx.now, self.used_bytes());
+        }
+        if self.snapshots.own_bytes().is_some() {
+            return false;
+        }
+
+        let used = self.used_bytes();
+        self.space.update(cx.now, used, || store.stored_bytes());
+        self.writer.limit_segments(self.space.segment_bytes());
+        if !self.space.is_short(used) && !self.snapshots.is_failing() {
+            return false;
+        }
+
+        self.snapshots.drop_fallback(cx, &mut self.writer);
+        self.space.wants_snapshot(self.used_bytes(), self.writer.obsolete_bytes(store.index()))
+    }
+
+    /// Returns whether this batch's write has disk space for `size` more bytes.
+    pub(super) fn has_space(&self, size: usize) -> bool {
+        let bytes = self.batch_bytes + size;
+        let starves_snapshot = self.spare_bytes().is_some_and(|spare| bytes as u64 > self.writer.ahead() + spare);
+        !self.lacks_reserved_space && self.writer.has_room(bytes) && !starves_snapshot
     }
 
     /// Handles a report from the driver about disk space. Either the reserved space has run out, or space is available
@@ -91,7 +156,7 @@ impl Storage {
 
     /// Claims `size` bytes of disk space for this batch's write. Returns `false` if there is not enough space.
     pub(super) fn take_space(&mut self, size: usize) -> bool {
-        let has_space = !self.lacks_reserved_space && self.writer.has_room(self.batch_bytes + size);
+        let has_space = self.has_space(size);
         if has_space {
             self.batch_bytes += size;
         }
@@ -125,7 +190,8 @@ impl Storage {
 
     /// Holds back the following writes, or releases the writes that were held back.
     pub(super) fn hold_writes(&mut self, cx: &mut Context, must_wait: bool) {
-        if must_wait {
+        self.awaits_identity = must_wait;
+        if must_wait || self.is_suspended() {
             self.held.get_or_insert_default();
         } else if let Some(held) = self.held.take() {
             held.into_iter().for_each(|write| cx.output(Output::Persist(write)));
@@ -141,8 +207,15 @@ impl Storage {
 
     /// Reserves disk space in advance, and emits a notice when the disk becomes full or has space again.
     pub(super) fn reserve(&mut self, cx: &mut Context) {
-        if let Some((file, size)) = self.writer.poll_reserve(cx.now) {
-            cx.output(Output::Reserve { file, size });
+        if self.is_suspended() {
+            return;
+        }
+        while let Some((file, size)) = self.writer.poll_reserve(cx.now) {
+            if self.spare_bytes().is_some_and(|spare| self.writer.requested_bytes() > spare) {
+                self.writer.handle_reserved(cx.now, &file, size, false);
+            } else {
+                cx.output(Output::Reserve { file, size });
+            }
         }
         match (self.writer.is_full() || self.lacks_reserved_space, self.full_since) {
             (true, None) => {

@@ -112,7 +112,8 @@ enums! {
     snapshot::Request {
         0 Save { read },
         1 Read { id, number, read },
-        2 Restore { id, step },
+        2 Restore { id, step };
+        V15: 3 Cancel { id, read }
     }
     Step { 0 Piece { number, bytes }, 1 Finish { pieces }, 2 Abort; V15: 3 Rebuild { pieces, min_index } }
     catalog::Request {

@@ -132,7 +132,10 @@ impl<'a> Need<'a> {
                 Self::WriteKeyring
             }
             Request::Snapshot(
-                snapshot::Request::Save { .. } | snapshot::Request::Read { .. } | snapshot::Request::Restore { .. },
+                snapshot::Request::Save { .. }
+                | snapshot::Request::Read { .. }
+                | snapshot::Request::Restore { .. }
+                | snapshot::Request::Cancel { .. },
             ) => Self::Manage,
             Request::Health(
                 health::Request::Node { .. }

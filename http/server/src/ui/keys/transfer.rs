@@ -20,7 +20,6 @@ use warp::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use warp::http::{HeaderValue, StatusCode};
 
 use super::{folder_of, size};
-use crate::client::Client;
 use crate::response::{HttpResponse, Refusal};
 use crate::ui::blocked::check_folder;
 use crate::ui::forms::{self, Form, Submitted, conflict, hidden, invalid};
@@ -52,7 +51,7 @@ async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> 
 }
 
 /// Returns a folder's export as a file download, or a plain-text error response.
-pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &Client) -> HttpResponse {
+pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key) -> HttpResponse {
     let ui = visitor.ui;
     let _turn = ui.renderings.acquire().await;
     let entries = match check_folder(&ui.restrictions, prefix) {
@@ -64,7 +63,7 @@ pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &C
         Ok(Err(failure)) => return Refusal::new(failure.status(), failure.to_string()).into_response(),
         Err(busy) => return busy,
     };
-    let mut file = send::page(StatusCode::OK, Html::from_already_escaped(json), visitor.memory, client).await;
+    let mut file = send::page(StatusCode::OK, Html::from_already_escaped(json), visitor.memory).await;
     if file.status() == StatusCode::OK {
         file.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         file.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));

@@ -18,6 +18,7 @@ use own::{Growth, OnDisk, OwnSnapshot};
 use receive::{Received, Receiver};
 use send::Senders;
 use serve::Downloads;
+pub(crate) use serve::{ChunkRequest, Downloader};
 
 use crate::agent::action::Action;
 use crate::agent::context::Context;
@@ -36,6 +37,9 @@ use crate::time::{Duration, Instant};
 
 /// How long snapshots are paused after a snapshot has failed for lack of disk space.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long snapshots are paused after another program has removed an unfinished one.
+const VANISHED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The idle timeout of a snapshot transfer, measured in election timeouts. The leader abandons the transfer if the
 /// follower is unresponsive for this long.
@@ -58,12 +62,23 @@ pub(crate) struct Snapshots {
     /// The end of the current pause. During a pause, the server neither takes nor receives snapshots. A pause starts if
     /// the disk is full or a received snapshot is invalid.
     pause_until: Instant,
+    /// The kind of snapshot that has last found the disk full, or `None` if the server has recovered from that.
+    failed: Option<Failed>,
     /// The time at which a founder tries again to write its first snapshot.
     retry_first_at: Option<Instant>,
     /// The snapshot position up to which the log is being compacted, or `None` if no compaction is in progress.
     compacting: Option<Position>,
+    /// Whether the server takes no snapshot because it has lost files.
+    is_suspended: bool,
     /// The stores that are no longer needed. The driver drops them.
     obsolete: Vec<Store>,
+}
+
+/// A kind of snapshot that has found the disk full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Failed {
+    Own,
+    Received,
 }
 
 /// The origin and size of a snapshot that was received from a leader.
@@ -107,8 +122,10 @@ impl Snapshots {
             downloads: Downloads::default(),
             receiver: None,
             pause_until: Instant::ZERO,
+            failed: None,
             retry_first_at: None,
             compacting: None,
+            is_suspended: false,
             obsolete: Vec::new(),
         }
     }
@@ -117,6 +134,8 @@ impl Snapshots {
     pub(crate) fn note_applied(&mut self, bytes: usize, store: &Store) {
         let entry = Growth { entries: 1, bytes: bytes as u64, peak_stored: store.stored_bytes(), is_overdue: false };
         self.growth.add(entry);
+        // A follower that applies entries does not need the leader's snapshot.
+        self.failed.take_if(|failed| *failed == Failed::Received);
         if self.clones() > 0 {
             self.growth_while_cloned.add(entry);
         }
@@ -137,6 +156,48 @@ impl Snapshots {
     /// Returns the position of the newest snapshot on disk.
     pub(crate) fn newest(&self) -> Option<Position> {
         self.on_disk.newest().map(|(position, _)| position)
+    }
+
+    /// Returns the position and size of each snapshot on disk, newest first.
+    pub(super) fn files(&self) -> &[(Position, u64)] {
+        self.on_disk.files()
+    }
+
+    /// Begins or ends a suspension of the server, during which no snapshot is taken or received.
+    pub(super) fn set_suspended(&mut self, is_suspended: bool) {
+        self.is_suspended = is_suspended;
+        self.abort_own();
+        self.receiver = None;
+    }
+
+    /// Records that a new log continues from this snapshot. The caller removes the other snapshots.
+    pub(super) fn restart_from(&mut self, position: Position, bytes: u64) {
+        if self.newest() != Some(position) {
+            self.growth = Growth::default();
+        }
+        self.on_disk.add_received(position, bytes);
+    }
+
+    /// Returns whether the last snapshot has failed for lack of disk space.
+    pub(crate) const fn is_failing(&self) -> bool {
+        self.failed.is_some()
+    }
+
+    /// Returns the size of the local snapshot so far, or `None` if none is being written.
+    pub(super) fn own_bytes(&self) -> Option<u64> {
+        self.own.as_ref().map(OwnSnapshot::bytes)
+    }
+
+    /// Returns the size of all snapshots on disk, including the unfinished ones.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.on_disk.bytes() + self.own_bytes().unwrap_or(0) + self.receiver.as_ref().map_or(0, Receiver::bytes)
+    }
+
+    /// Removes the files that recovery needs only if the newest snapshot is damaged.
+    pub(super) fn drop_fallback(&mut self, cx: &mut Context, writer: &mut Writer) {
+        let mut ops = self.on_disk.keep_only_newest();
+        ops.extend(writer.discard(self.on_disk.obsolete_log()));
+        change(cx, SnapshotTask::Cleanup, ops);
     }
 
     /// Returns the number of snapshots that are being sent to followers.
@@ -165,18 +226,26 @@ impl Snapshots {
         cx: &Context,
         store: &Store,
         meta: impl FnOnce() -> (SnapshotMeta, snapshot::Origin),
-        (id, number): (Uuid, u32),
+        request: ChunkRequest,
     ) -> Result<snapshot::Piece, Error> {
+        let ChunkRequest { id, number, from } = request;
         if self.downloads.begins(id, number) {
+            let is_live = |peer| cx.protocols.contains_key(&peer);
+            self.obsolete.extend(self.downloads.evict_orphan(cx.now, from, is_live));
             let (meta, origin) = meta();
             let store = crate::state::authorize::exportable(&cx.config, store);
             let encoder = Encoder::with_origin(&meta, &origin, store, cx.config.snapshots.piece_bytes);
             let gone = self.downloads.begin(cx.now, id, &meta, encoder)?;
             self.obsolete.extend(gone);
         }
-        let chunk = self.downloads.chunk(cx.now, id, number);
+        let chunk = self.downloads.chunk(cx.now, request);
         self.obsolete.extend(self.downloads.release_if_finished(id));
         chunk
+    }
+
+    /// Ends a download at the request of its reader.
+    pub(crate) fn cancel_download(&mut self, id: Uuid) {
+        self.obsolete.extend(self.downloads.cancel(id));
     }
 
     /// Queues an obsolete store for the driver to drop.
@@ -211,6 +280,9 @@ impl Snapshots {
         }
         // A finished download holds no clone, but still expires.
         self.obsolete.extend(self.downloads.drop_idle(cx.now));
+        if raft.is_leader() {
+            self.obsolete.extend(self.downloads.drop_earlier_terms(raft.term));
+        }
     }
 
     /// Returns the position up to which the in-memory log should be compacted.
@@ -240,16 +312,23 @@ impl Snapshots {
             (SnapshotTask::ReceivedName(position), JobOutcome::Done) => {
                 return self.finish_receiving(cx, id, position);
             }
-            (SnapshotTask::Cleanup, _) => {}
+            (SnapshotTask::Cleanup, _) => writer.retry_reservation(cx.now),
             (SnapshotTask::OwnChunk | SnapshotTask::OwnName(_), JobOutcome::NoRoom) => {
                 self.abort_own();
+                self.failed = Some(Failed::Own);
                 self.pause(cx, UNFINISHED);
             }
             (SnapshotTask::ReceivedChunk { .. } | SnapshotTask::ReceivedName(_), JobOutcome::NoRoom) => {
                 // Abort the transfer even if the failed task belongs to an earlier attempt, because `pause` removes the
                 // temporary file of the latest attempt.
                 self.receiver = None;
+                self.failed = Some(Failed::Received);
                 self.pause(cx, RECEIVED);
+            }
+            (_, JobOutcome::Vanished) => {
+                self.abort_own();
+                self.receiver = None;
+                self.pause_until = self.pause_until.max(cx.now + VANISHED_PAUSE);
             }
         }
         None
@@ -279,6 +358,9 @@ impl Snapshots {
         meta: impl FnOnce() -> SnapshotMeta,
         is_early: bool,
     ) {
+        if self.is_suspended {
+            return;
+        }
         let options = &cx.config.snapshots;
         let last_bytes = self.on_disk.newest().map_or(0, |(_, bytes)| bytes);
         // Wait until the log exists on disk. Recovery rejects a snapshot without a log, because the log holds this
@@ -288,7 +370,7 @@ impl Snapshots {
         let is_free = has_log && self.own.is_none() && self.receiver.is_none() && !is_writing;
         let is_due = self.growth.is_due(options, last_bytes, store.has_history())
             || self.growth.may_have_shrunk(options) && self.growth.has_shrunk(options, store.stored_bytes())
-            || is_early && self.growth.entries > 0;
+            || (is_early || self.failed == Some(Failed::Own)) && self.growth.entries > 0;
         if is_free && is_due && self.pause_until <= cx.now {
             let growth = std::mem::take(&mut self.growth);
             self.own = Some(OwnSnapshot::new(&meta(), store.clone(), options.piece_bytes, growth));
@@ -318,6 +400,7 @@ impl Snapshots {
         ops.extend(writer.discard(self.on_disk.obsolete_log()));
         change(cx, SnapshotTask::Cleanup, ops);
         self.compacting = Some(position);
+        self.failed = None;
         notify(cx, SnapshotEvent::Taken { position, bytes: own.bytes() });
         self.obsolete.push(own.into_store());
     }
@@ -406,6 +489,7 @@ impl Snapshots {
         let Receipt { leader, position, bytes } = receipt;
         self.compacting = None;
         self.growth = Growth::default();
+        self.failed = None;
         let mut ops = self.on_disk.add_received(position, bytes);
         ops.extend(writer.discard(self.on_disk.obsolete_log()));
         change(cx, SnapshotTask::Cleanup, ops);
