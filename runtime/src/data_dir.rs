@@ -19,7 +19,7 @@ use lictor_core::wal;
 use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
-use crate::disk::{Ballast, Files, LockedFile, Quota, create_directory, is_full, parent};
+use crate::disk::{Ballast, Files, LockedFile, Ownership, Quota, create_directories, is_full};
 use crate::error::StartError;
 use crate::new_file::NewFile;
 use crate::random::random_bytes;
@@ -60,7 +60,7 @@ impl DataDir {
     }
 
     fn open_with(path: PathBuf, wanted: Option<PeerId>) -> Result<Self, StartError> {
-        create_all(&path)?;
+        create_directories(&path)?;
         let lock = lock(&path)?;
         let is_from_consul = takeover::listing(&path)?.awaits_import();
         // Consul neither reads nor writes the file if its configuration has an ID.
@@ -124,18 +124,11 @@ impl DataDir {
         let mut recovered = recover(&self.path, &mut files, config.server, self.node_id, renew_id)?;
         takeover.check(&recovered).map_err(|why| takeover::refusal(&self.path, &why))?;
         takeover.restrict(&mut recovered);
+        if config.server {
+            files.watch(Ownership { lock_path: self.path.join(LOCK), id_path: node_id_file(&self.path), id: node_id });
+        }
         Ok((recovered, files, node_id))
     }
-}
-
-/// Creates a directory and its missing parents durably.
-pub(crate) fn create_all(path: &Path) -> Result<(), StartError> {
-    if path.exists() {
-        return Ok(());
-    }
-    create_all(parent(path))?;
-    create_directory(path)?;
-    Ok(())
 }
 
 /// Locks the directory against other agents. The kernel releases the lock when the process exits, so a stale lock file

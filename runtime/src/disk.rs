@@ -7,6 +7,7 @@ mod ballast;
 mod file_tasks;
 mod files;
 mod locked_file;
+mod probe;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -18,13 +19,15 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
+use lictor_core::file::FileCheck;
 use lictor_core::io::{FileName, FileOp, Input, Job, JobOutcome, Write};
 
 pub(crate) use ballast::Ballast;
 pub(crate) use files::Files;
 pub(crate) use locked_file::LockedFile;
-pub use system::FilesError;
-pub(crate) use system::{create_directory, is_full, parent, sync_directory, sync_entries};
+pub(crate) use probe::Ownership;
+pub use system::{FilesError, create_directories};
+pub(crate) use system::{create_directory, is_full, parent, sync_directory, sync_name};
 
 use crate::event::{Event, Inline};
 use crate::panic_abort;
@@ -83,6 +86,8 @@ pub(crate) enum Task {
     },
     /// A request to close a file, because a file task is about to remove or replace that file.
     Close(FileName),
+    /// A request to examine the files that the server relies on.
+    Check(FileCheck),
 }
 
 /// The handle through which the agent's thread submits work to its storage.
@@ -103,7 +108,7 @@ impl DiskLink {
             (Self::Memory(answers), Task::Reserve { file, size }) => {
                 answers.push(Input::Reserved { file, size, granted: true });
             }
-            (Self::Memory(_), Task::Close(_)) => {}
+            (Self::Memory(_), Task::Close(_) | Task::Check(_)) => {}
             (Self::Threads(tasks, _), task) => drop(tasks.send(task)),
         }
     }
@@ -267,10 +272,15 @@ impl Worker {
                     self.answer(Input::Reserved { file, size, granted });
                 }
                 Task::Close(file) => self.files.close(&file),
+                Task::Check(check) => self.check(check),
             }
         }
         if let Some(seq) = last {
             self.retry_rewriting_unsynced(&unsynced, Files::sync)?;
+            // The report makes the agent ignore the confirmation.
+            if let Some(report) = self.files.take_discarded() {
+                self.answer(Input::Files(Box::new(report)));
+            }
             if self.inline.as_ref().is_some_and(|inline| inline.try_persisted(seq, self.answers)) {
                 self.answers += 1;
             } else {
@@ -337,12 +347,19 @@ impl Worker {
                 Ok(Task::Reserve { file, size }) => self.answer(Input::Reserved { file, size, granted: false }),
                 // Closing a removed file may free the space that the write needs.
                 Ok(Task::Close(file)) => self.files.close(&file),
+                // An operator may delete the log to free space.
+                Ok(Task::Check(check)) => self.check(check),
                 Ok(write) => self.pending.push_back(write),
                 Err(RecvTimeoutError::Timeout) => return,
                 // The agent has stopped, so no client relies on its unacknowledged writes.
                 Err(RecvTimeoutError::Disconnected) => return self.abort.store(true, Ordering::Release),
             }
         }
+    }
+
+    fn check(&mut self, check: FileCheck) {
+        let report = self.files.examine(check);
+        self.answer(Input::Files(Box::new(report)));
     }
 
     fn answer(&mut self, input: Input) {
@@ -356,5 +373,5 @@ impl Worker {
 /// other failures, the kernel may have dropped the unwritten pages, and a second sync would falsely report them as
 /// durable.
 fn stop_process(error: &FilesError) -> ! {
-    panic_abort::stop(&format!("{error}: stopping the agent. All acknowledged writes are safe on disk"))
+    panic_abort::stop(&format!("{error}: stopping the agent. Check the disk and the data directory"))
 }

@@ -9,12 +9,14 @@ use std::sync::atomic::Ordering;
 use lictor_core::agent::{Agent, View};
 use lictor_core::api::{Completion, Error, Submission};
 use lictor_core::exec::child;
+use lictor_core::file::{Integrity, JobOutcome};
 use lictor_core::gossip::Transmit;
 use lictor_core::id::{CallId, WriteSeq};
 use lictor_core::io::{BackgroundTask, Input, Output};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
+use crate::check_schedule::CheckSchedule;
 use crate::clock;
 use crate::disk::{DiskLink, Task};
 use crate::event::{Event, ReplySender};
@@ -30,24 +32,30 @@ pub(crate) const BATCH: usize = 1024;
 /// How long a stopping agent waits for writes that were already submitted to the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a stopping server waits while it writes lost files again. Its memory may be the last copy of the data.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The shutdown timeout for unfinished work. A stopping agent waits this long for the leader to reply to pending
 /// writes, and for running commands to exit.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often the driver sends the wall-clock time to the agent. Updates are needed because the system clock can be
-/// adjusted while the agent runs.
-const TIME_OF_DAY_EVERY: Duration = Duration::from_secs(5);
+/// adjusted while the agent runs, and `lictor status` should name a wrong clock as soon as its effects show.
+const TIME_OF_DAY_EVERY: Duration = Duration::from_secs(1);
 
 /// The state that the agent's thread owns.
 pub(crate) struct Driver {
     agent: Agent,
     /// The time of the agent's next timeout. It is updated at the end of each batch.
     timeout: Instant,
+    /// The time at which the last batch began.
+    last_batch: Instant,
     next_time_of_day: Instant,
     shared: Arc<Shared>,
     disk: DiskLink,
     /// The number of inputs that the agent has received from the log writer thread.
     log_inputs: u64,
+    file_checks: CheckSchedule,
     io: Io,
     callers: HashMap<CallId, ReplySender, BuildHasherDefault<CounterHasher>>,
     /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
@@ -72,11 +80,13 @@ pub(crate) struct Driver {
 /// - `flushed` is the last disk write that must become durable before the agent stops.
 /// - `at_latest` is the deadline for those disk writes.
 /// - `finished_by` is the deadline for other unfinished work.
+/// - `rewritten_by` is the deadline for writing lost files again.
 #[derive(Clone, Copy)]
 struct Stopping {
     flushed: WriteSeq,
     finished_by: Instant,
     at_latest: Instant,
+    rewritten_by: Instant,
 }
 
 /// A fast hasher for call IDs. It needs no HashDoS protection, because the IDs come from a counter and clients cannot
@@ -103,8 +113,10 @@ impl Driver {
         Self {
             notices: NoticeLog::new(agent.store()),
             observer: Observer::new(&agent),
+            file_checks: CheckSchedule::new(matches!(disk, DiskLink::Threads(..)) && agent.file_check().is_some()),
             agent,
             timeout: Instant::ZERO,
+            last_batch: Instant::ZERO,
             next_time_of_day: Instant::ZERO,
             shared,
             disk,
@@ -134,6 +146,7 @@ impl Driver {
         // Read the clock after collecting the batch, so that the time passed to the agent is not earlier than any event
         // in the batch.
         let now = self.shared.clock.now();
+        self.last_batch = now;
         if now >= self.next_time_of_day
             && let Some(time) = clock::time_of_day()
         {
@@ -156,14 +169,30 @@ impl Driver {
             self.agent.handle(now, Input::Timeout);
         }
         self.drain_outputs();
+        self.check_files(now);
         self.observer.observe_batch((now, self.shared.clock.now()), &mut self.agent, self.written, self.durable);
         true
     }
 
+    /// Starts a check of the server's files if one is due. A graceful stop checks them after its last write.
+    fn check_files(&mut self, now: Instant) {
+        if self.stopping.is_some_and(|stopping| self.is_finished(now, stopping) && self.durable >= stopping.flushed) {
+            self.file_checks.request_last();
+        }
+        if self.file_checks.due(self.agent.integrity()) <= now
+            && let Some(check) = self.agent.file_check()
+        {
+            self.file_checks.begin();
+            self.disk.submit(Task::Check(check));
+        }
+    }
+
     /// Returns the deadline for running the next batch. The batch must run then even if no event has arrived.
     pub(crate) fn next_wake(&self) -> Instant {
-        let Some(Stopping { finished_by, at_latest, .. }) = self.stopping else { return self.timeout };
-        self.timeout.min(if self.shared.clock.now() < finished_by { finished_by } else { at_latest })
+        let next = self.timeout.min(self.file_checks.due(self.agent.integrity()));
+        let Some(Stopping { finished_by, at_latest, rewritten_by, .. }) = self.stopping else { return next };
+        let deadline = [finished_by, at_latest].into_iter().find(|deadline| self.last_batch < *deadline);
+        next.min(deadline.unwrap_or(rewritten_by))
     }
 
     /// Returns whether the agent has no work in progress, apart from blocked queries.
@@ -218,11 +247,15 @@ impl Driver {
             }
             Event::Wake => {}
             Event::Input(input) => {
-                self.log_inputs +=
-                    u64::from(matches!(input, Input::Persisted(_) | Input::Reserved { .. } | Input::DiskSpace { .. }));
+                self.log_inputs += u64::from(matches!(
+                    input,
+                    Input::Persisted(_) | Input::Reserved { .. } | Input::DiskSpace { .. } | Input::Files(_)
+                ));
                 match &input {
                     Input::Hangup { id } => drop(self.callers.remove(id)),
                     Input::Persisted(seq) => self.durable = *seq,
+                    Input::JobDone { outcome: JobOutcome::Vanished, .. } => self.file_checks.hurry(),
+                    Input::Files(report) if report.stamp.is_some() => self.file_checks.end(now),
                     Input::Child { id, event: child::Event::Ended(_) } => self.io.children.remove(*id),
                     Input::CheckSettings(settings) => self.io.checks.follow(*settings),
                     // The check was cancelled after it had already finished.
@@ -234,8 +267,12 @@ impl Driver {
             // The requester may no longer be waiting.
             Event::Statistics(asker) => drop(asker.send(self.observer.statistics(&self.agent))),
             Event::Shutdown => {
-                let (finished_by, at_latest) = (now + FINISH_TIMEOUT, now + FLUSH_TIMEOUT);
-                self.stopping = Some(Stopping { flushed: self.written, finished_by, at_latest });
+                self.stopping = Some(Stopping {
+                    flushed: self.written,
+                    finished_by: now + FINISH_TIMEOUT,
+                    at_latest: now + FLUSH_TIMEOUT,
+                    rewritten_by: now + REWRITE_TIMEOUT,
+                });
             }
             Event::Abort => return false,
         }
@@ -345,24 +382,44 @@ impl Driver {
         }
     }
 
-    /// Returns whether a requested shutdown is complete. It is complete once all writes are durable or the deadline has
-    /// passed.
+    /// Returns whether a stopping agent has finished its work, or has run out of time for it.
+    fn is_finished(&self, now: Instant, stopping: Stopping) -> bool {
+        now >= stopping.finished_by || !self.agent.has_unfinished() && self.agent.has_marked(stopping.flushed)
+    }
+
+    /// Returns whether a requested shutdown is complete. It is complete once all writes are durable in files that a
+    /// restart will find, or once the deadline has passed.
     pub(crate) fn has_stopped(&self) -> bool {
-        self.stopping.is_some_and(|stopping| {
-            let now = self.shared.clock.now();
-            let is_finished = !self.agent.has_unfinished() && self.agent.has_marked(stopping.flushed);
-            if now < stopping.finished_by && !is_finished {
-                return false;
-            }
-            let late = now >= stopping.at_latest;
-            if late {
-                tracing::warn!(
-                    "pending disk writes did not complete within {FLUSH_TIMEOUT:?}: stopping the agent without \
-                     waiting for them"
-                );
-            }
-            late || self.durable >= stopping.flushed
-        })
+        let Some(stopping) = self.stopping else { return false };
+        let now = self.last_batch;
+        let deadline = match self.agent.integrity() {
+            Integrity::Intact => return self.has_flushed(now, stopping),
+            Integrity::Rewriting => stopping.rewritten_by,
+            Integrity::NoSpace => stopping.at_latest,
+            Integrity::Disowned if self.agent.has_unfinished() => stopping.finished_by,
+            Integrity::Disowned => now,
+        };
+        if now >= deadline {
+            tracing::error!(
+                "stopping while the data directory is incomplete: writes that no other server or snapshot has may be lost"
+            );
+        }
+        now >= deadline
+    }
+
+    fn has_flushed(&self, now: Instant, stopping: Stopping) -> bool {
+        let is_flushed = self.durable >= stopping.flushed && self.file_checks.is_finished();
+        if is_flushed && self.is_finished(now, stopping) {
+            return true;
+        }
+        let is_late = now >= stopping.at_latest;
+        if is_late {
+            tracing::warn!(
+                "pending disk writes did not complete within {FLUSH_TIMEOUT:?}: stopping the agent without waiting for \
+                 them"
+            );
+        }
+        is_late
     }
 }
 

@@ -13,6 +13,7 @@ mod auto_encrypt;
 mod backlog;
 mod bootstrap;
 mod check_runner;
+mod check_schedule;
 #[doc(hidden)]
 pub mod child;
 mod clock;
@@ -62,7 +63,7 @@ pub use clock::Clock;
 pub use data_dir::DataDir;
 #[doc(hidden)]
 pub use discovery::{check_ec2_location, ignored_aws_settings};
-pub use disk::{FilesError, Quota};
+pub use disk::{FilesError, Quota, create_directories};
 pub use error::StartError;
 pub use gossip::GossipSockets;
 pub use handle::Handle;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::acl::{BadRules, Policy};
 use lictor_core::id::Index;
-use lictor_core::io::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
+use lictor_core::io::{FilesEvent, Notice, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::raft::{Event, StepDown};
 use lictor_core::recovery::PEERS;
 use lictor_core::store::Store;
@@ -98,6 +98,8 @@ impl NoticeLog {
                  {reset_index} to the file acl-bootstrap-reset in the leader's data directory, and then run `lictor \
                  acl bootstrap`"
             ),
+            Notice::Files(event @ FilesEvent::Complete { .. }) => tracing::warn!("{event}"),
+            Notice::Files(event) => tracing::error!("{event}"),
             Notice::DiskFull => tracing::error!(
                 "no space left on the disk that holds the raft log: writes are rejected until space is freed. Reads \
                  are still served"
@@ -181,6 +183,7 @@ fn log_raft(event: &Event) {
                 StepDown::HigherTerm => "another server has a higher term",
                 StepDown::LostQuorum => "it could not reach a quorum of servers",
                 StepDown::Removed => "it is no longer a voter",
+                StepDown::Suspended => "it has lost files of its data directory",
                 StepDown::LogRefused => {
                     "the followers have no disk space for new log entries, so nothing can be committed. Stepping down \
                      lets a follower become leader and serve reads"

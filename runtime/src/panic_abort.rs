@@ -1,5 +1,5 @@
 //! Terminates the process after a fatal error. The process must not continue if a disk operation fails or the agent's
-//! state violates an invariant. Acknowledged writes are safe on disk, and the other servers take over.
+//! state violates an invariant. The other servers take over.
 
 use std::sync::OnceLock;
 

@@ -287,6 +287,13 @@ impl Plan {
             fault::runaway::add(&mut rng, frame, &mut plan.faults);
             crate::workload::machines::add(&mut plan);
         }
+        if ["kv", "members"].contains(&name.name) {
+            fault::deletions::add(&mut stream(seed, Stream::Workload("deletions", 0)), frame, &mut plan.faults);
+        }
+        if name.name == "cluster" {
+            let mut rng = stream(seed, Stream::Workload("call outage", 0));
+            fault::messages::add_call_outage(&mut rng, frame, &mut plan.faults);
+        }
         if preset.scale == Scale::Small && rng.one_in(3) {
             fault::upkeep::add(&mut rng, &mut plan);
         }

@@ -128,7 +128,11 @@ mod tests {
         let of_machines: BTreeSet<&str> = drawn("kv").chain(drawn("operations")).flat_map(faults).collect();
         let needs_no_others = |kind: &&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
         let general = kinds().filter(needs_no_others).filter(|kind| kind.drawn_by != DrawnBy::Scenario);
-        let expected = general.chain([&routine::FullDisks::KIND, &routine::Bandwidth::KIND]).map(|kind| kind.name);
+        let deletions = [&crate::fault::deletions::DeletedFiles::KIND, &crate::fault::deletions::MovedDirectory::KIND];
+        let expected = general
+            .chain([&routine::FullDisks::KIND, &routine::Bandwidth::KIND])
+            .chain(deletions)
+            .map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());
         let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations", "mistakes", "mixed"]
             .into_iter()

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use uuid::Uuid;
 
-use crate::disk::file::FileName;
+use crate::disk::file::{Disowned, FileName};
 use crate::error::CommitFailure;
 use crate::gossip;
 use crate::id::{Index, PeerId};
@@ -83,6 +83,8 @@ pub enum Notice {
         /// index to the reset file.
         reset_index: Index,
     },
+    /// An event that concerns the loss of a server's files.
+    Files(FilesEvent),
     /// The disk has no space for the log. Writes are rejected until space is available.
     DiskFull,
     /// The disk has space for the log again.
@@ -104,6 +106,43 @@ impl Notice {
                 | Self::Wan(PoolEvent::GaveUp { .. })
         )
     }
+}
+
+/// An event that concerns the loss of a server's files.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FilesEvent {
+    /// Files that the server relies on were deleted, truncated or replaced.
+    #[error(
+        "files in the data directory were changed by another program: {}. This server does not vote or acknowledge \
+         writes until it has written its state again from memory. Do not kill it",
+        files.join(", ")
+    )]
+    Lost {
+        /// The files.
+        files: Vec<FileName>,
+    },
+    /// The disk has no space for the lost state.
+    #[error(
+        "no space left on the disk to write this server's lost files again: free some space. Until then, a restart may \
+         lose this server's data, which `lictor snapshot save -stale` can save"
+    )]
+    NoSpace,
+    /// The server has lost its data directory.
+    #[error(
+        "this server no longer owns its data directory: {0}. It writes nothing, does not vote and acknowledges no \
+         writes. A restart may lose its data: unless other servers are healthy, first run `lictor snapshot save -stale` \
+         on this server. See \"Deleted files\" in docs/guide/recovery.md"
+    )]
+    Disowned(Disowned),
+    /// A check has found all files again, and the server has resumed.
+    #[error(
+        "the data directory has this server's complete state again: resuming after {after:.1?}. Find out which program \
+         changed the directory"
+    )]
+    Complete {
+        /// How long the server was suspended.
+        after: Duration,
+    },
 }
 
 /// An event that concerns a snapshot.

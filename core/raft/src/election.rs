@@ -225,6 +225,19 @@ impl Raft {
         self.set_leader(None);
     }
 
+    /// Steps down if this server is the leader, and asks the best other voter to take over immediately.
+    pub(super) fn abdicate(&mut self, reason: StepDown) {
+        let Role::Leader(leader) = &self.role else { return };
+        let followers = leader.progress.iter().filter(|(id, _)| self.membership.latest().is_voter(**id));
+        let successor = followers.max_by_key(|(_, progress)| (progress.matched(), progress.able)).map(|(id, _)| *id);
+
+        self.step_down(reason);
+        if let Some(successor) = successor {
+            self.send(successor, MessageKind::TimeoutNow);
+        }
+        self.set_leader(None);
+    }
+
     /// Steps down and stays out of elections for several election timeouts, so that another server can win.
     ///
     /// Use this when the followers have no disk space for a new leader's log, which prevents the leader from committing

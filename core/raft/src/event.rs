@@ -43,4 +43,6 @@ pub enum StepDown {
     /// The followers have no disk space for the leader's log entries. See
     /// [`Raft::step_aside`](crate::Raft::step_aside).
     LogRefused,
+    /// The leader's stored state was lost. See [`Raft::suspend`](crate::Raft::suspend).
+    Suspended,
 }

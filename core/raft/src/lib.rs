@@ -116,7 +116,7 @@
 //! - After a restart, [`InitialState`] must contain everything that was reported as durable. It may contain more.
 //!
 //! Stop the process if the disk fails. A server that continues after losing acknowledged state breaks Raft's safety,
-//! unless it is on [`probation`].
+//! unless it is on [`probation`]. If stored state is lost while the server runs, begin a [`suspension`].
 //!
 //! # Reading order
 //!
@@ -133,6 +133,7 @@
 //! | [`transfer`] | leadership transfer |
 //! | `staleness` | how outdated a server's state may be |
 //! | [`probation`] | servers that have lost their state |
+//! | [`suspension`] | running servers that have lost their files |
 //!
 //! # Not included
 //!
@@ -156,6 +157,7 @@ pub mod replication;
 pub mod snapshot;
 pub mod stable;
 mod staleness;
+pub mod suspension;
 #[cfg(test)]
 mod tests;
 pub mod transfer;
@@ -263,6 +265,7 @@ pub struct Raft {
     leader: Option<PeerId>,
     /// Whether the application has reported that this server is unfit to lead.
     unfit_to_lead: bool,
+    is_suspended: bool,
     probation: Option<Probation>,
     /// The highest commit index that a leader has reported.
     leader_commit: Index,
@@ -379,6 +382,7 @@ impl Raft {
             role: Role::Follower,
             leader: None,
             unfit_to_lead: false,
+            is_suspended: false,
             probation: None,
             leader_commit: Index(0),
             first_commit: Index(0),
@@ -420,7 +424,7 @@ impl Raft {
     ) {
         self.advance_clock(now);
         // A server never sends messages to itself, so a message with our own ID is bogus.
-        if from == self.id || !self.accept_term(from, &message) {
+        if from == self.id || self.is_suspended_for(&message.kind) || !self.accept_term(from, &message) {
             return;
         }
 
@@ -498,6 +502,9 @@ impl Raft {
     /// Handles a completed write. The write `seq` and all earlier writes must be durable.
     pub fn handle_persisted(&mut self, now: Instant, seq: WriteSeq) {
         self.advance_clock(now);
+        if self.is_suspended {
+            return;
+        }
 
         let was_voting = self.is_vote_pending();
         self.stable.persisted(seq, &mut self.outbox);
@@ -659,7 +666,7 @@ impl Raft {
     }
 
     fn may_lead(&self) -> bool {
-        self.probation.is_none() && self.membership.may_lead(self.id, self.log.commit())
+        !self.is_suspended && self.probation.is_none() && self.membership.may_lead(self.id, self.log.commit())
     }
 
     /// Replaces the odds that [`Options::rare_choices`] has set. Intended for simulations only.

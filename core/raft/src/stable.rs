@@ -112,6 +112,11 @@ impl Stable {
         self.persisted
     }
 
+    /// Returns the sequence number of the last submitted write.
+    pub(super) const fn last_seq(&self) -> WriteSeq {
+        self.last_seq
+    }
+
     /// Returns whether this server has any durable state.
     #[must_use]
     pub(super) fn is_anything_durable(&self) -> bool {

@@ -16,6 +16,7 @@ use lictor_core::io::{FileName, FileOp};
 
 use super::Quota;
 use super::locked_file::LockedFile;
+use super::probe::Ownership;
 use super::system::{self, FilesError, Open, allocate_past_end};
 
 /// The number of written bytes that triggers a sync.
@@ -36,7 +37,9 @@ pub(crate) struct BackgroundFiles {
     /// The most recently written file, which is kept open.
     current: Option<Current>,
     /// The lock on the data directory.
-    _lock: Arc<LockedFile>,
+    lock: Arc<LockedFile>,
+    /// The proof that a server still has its directory. It is `None` on a client agent.
+    ownership: Option<Arc<Ownership>>,
 }
 
 struct Current {
@@ -49,8 +52,35 @@ struct Current {
 }
 
 impl BackgroundFiles {
-    pub(super) fn new(directory: PathBuf, quota: Quota, lock: Arc<LockedFile>) -> Self {
-        Self { directory, quota, current: None, _lock: lock }
+    pub(super) fn new(
+        directory: PathBuf,
+        quota: Quota,
+        lock: Arc<LockedFile>,
+        ownership: Option<Arc<Ownership>>,
+    ) -> Self {
+        Self { directory, quota, current: None, lock, ownership }
+    }
+
+    /// Checks that a server's task would not bring back a part of a directory that another program is emptying.
+    ///
+    /// A task that creates a file first removes any leftover, so a task that begins with a write continues a file.
+    pub(super) fn admit(&self, ops: &[FileOp]) -> Result<(), FilesError> {
+        let Some(ownership) = &self.ownership else { return Ok(()) };
+        ownership.require_lock(&self.lock).map_err(system::failed("use", &self.directory))?;
+
+        let Some(FileOp::Write { file, .. }) = ops.first() else { return Ok(()) };
+        let path = self.directory.join(file);
+        match std::fs::metadata(&path).map_err(system::failed("open", &path)) {
+            Err(error) if error.is_absent() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Closes the current file if `error` means that another program has removed a server's file. Returns whether it does.
+    pub(super) fn close_if_vanished(&mut self, error: &FilesError) -> bool {
+        let has_vanished = self.ownership.is_some() && error.is_absent();
+        self.current.take_if(|_| has_vanished);
+        has_vanished
     }
 
     /// Applies `ops` in order. On success, all of the changes are durable.

@@ -33,7 +33,8 @@ fn run(mut files: BackgroundFiles, file_tasks: &Receiver<Job>, events: &Sender<E
             return;
         }
 
-        let result = if is_synced { files.apply(&ops) } else { files.apply_unsynced(&ops) };
+        let result =
+            files.admit(&ops).and_then(|()| if is_synced { files.apply(&ops) } else { files.apply_unsynced(&ops) });
         let outcome = match result {
             Ok(()) => JobOutcome::Done,
             // Nothing depends on these changes yet, so no data is lost even if a sync ran out of space. The agent
@@ -41,6 +42,11 @@ fn run(mut files: BackgroundFiles, file_tasks: &Receiver<Job>, events: &Sender<E
             Err(error) if error.is_out_of_space() => {
                 tracing::warn!("{error}");
                 JobOutcome::NoRoom
+            }
+            // The server's memory may be the last copy of its data, so the process must keep running.
+            Err(error) if files.close_if_vanished(&error) => {
+                tracing::warn!("{error}");
+                JobOutcome::Vanished
             }
             Err(_) if abort.load(Ordering::Acquire) => return,
             Err(error) => super::stop_process(&error),

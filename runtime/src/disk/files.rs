@@ -1,9 +1,10 @@
 //! Applies file operations for the log writer thread, and makes them durable in order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use lictor_core::file::{Directory, FileCheck, FileReport, Found};
 use lictor_core::io::{FileName, FileOp};
 use rustix::io::Errno;
 
@@ -11,6 +12,7 @@ use super::Quota;
 use super::background_files::BackgroundFiles;
 use super::ballast::Ballast;
 use super::locked_file::LockedFile;
+use super::probe::{self, Ownership, Written};
 use super::system::{self, FilesError, Open, allocate, failed, is_full};
 
 /// The size limit for coalescing consecutive writes into one write.
@@ -40,6 +42,13 @@ pub(crate) struct Files {
     /// The lock on the data directory, which must be held for as long as files may be written.
     lock: Arc<LockedFile>,
     ballast: Option<Ballast>,
+    /// The proof that a server still has its directory. It is `None` on a client agent, and during recovery.
+    ownership: Option<Arc<Ownership>>,
+    /// The files that another program has deleted or replaced, with the finding. Writes to them are discarded, because the
+    /// name may lead to another file.
+    abandoned: BTreeMap<FileName, Found>,
+    /// The files whose writes were discarded since the last report.
+    discarded: BTreeSet<FileName>,
 }
 
 /// A buffer that coalesces consecutive, unsynced writes to one file.
@@ -60,7 +69,91 @@ impl Files {
     /// lock file `lock` open.
     pub(crate) fn new(directory: PathBuf, quota: Quota, lock: LockedFile) -> Self {
         let (open, tail, lock) = (BTreeMap::new(), Tail::default(), Arc::new(lock));
-        Self { directory, quota, open, dirty: None, tail, lock, ballast: None }
+        Self {
+            directory,
+            quota,
+            open,
+            dirty: None,
+            tail,
+            lock,
+            ballast: None,
+            ownership: None,
+            abandoned: BTreeMap::new(),
+            discarded: BTreeSet::new(),
+        }
+    }
+
+    /// Makes the loss of a file a fact to report instead of a fatal error, and stops writing once the lock is lost.
+    pub(crate) fn watch(&mut self, ownership: Ownership) {
+        self.ownership = Some(Arc::new(ownership));
+    }
+
+    /// Examines the directory and the files of a check. Closes the lost files, which frees the space of deleted ones.
+    pub(super) fn examine(&mut self, check: FileCheck) -> FileReport {
+        let listing = probe::list_log(&self.directory);
+        let mut files = Vec::new();
+        for name in check.files {
+            let found = self.examine_file(&name);
+            files.push((name, found));
+        }
+
+        // The directory is examined last, so that one that is being emptied is not taken for one that lacks some files.
+        let directory = self.examine_directory();
+        if !matches!(directory, Directory::Disowned(_)) {
+            for (name, found) in &files {
+                if matches!(found, Found::Missing | Found::Changed) && self.open.remove(name).is_some() {
+                    self.abandoned.insert(name.clone(), found.clone());
+                }
+            }
+        }
+        FileReport { stamp: Some(check.stamp), directory, files, listing }
+    }
+
+    fn examine_file(&mut self, name: &FileName) -> Found {
+        if let Some(found) = self.abandoned.get(name) {
+            return found.clone();
+        }
+        let open = self.open.get_mut(name);
+        let written = open.map(|open| Written { file: &open.file, size: open.size, samples: &mut open.samples });
+        probe::examine_file(&self.directory.join(name), written)
+    }
+
+    fn examine_directory(&self) -> Directory {
+        self.ownership.as_ref().map_or(Directory::Unknown, |ownership| ownership.examine(&self.directory, &self.lock))
+    }
+
+    /// Returns a report of the writes that were discarded since the last call, if there are any.
+    pub(super) fn take_discarded(&mut self) -> Option<FileReport> {
+        if self.discarded.is_empty() {
+            return None;
+        }
+        let files = std::mem::take(&mut self.discarded).into_iter().map(|name| (name, Found::Missing)).collect();
+        Some(FileReport { stamp: None, directory: self.examine_directory(), files, listing: None })
+    }
+
+    /// Runs an operation on a file. If another program has removed or replaced the file, records that the operation was
+    /// discarded, and returns `None`.
+    fn unless_lost<T>(
+        &mut self,
+        name: &str,
+        operation: impl FnOnce(&mut Self) -> Result<T, FilesError>,
+    ) -> Result<Option<T>, FilesError> {
+        if !self.abandoned.contains_key(name) {
+            match operation(self) {
+                Err(error) if error.is_absent() && self.ownership.is_some() => {
+                    self.open.remove(name);
+                    self.abandoned.insert(name.to_owned(), Found::Missing);
+                }
+                result => return result.map(Some),
+            }
+        }
+        self.discarded.insert(name.to_owned());
+        Ok(None)
+    }
+
+    fn require_lock(&self) -> Result<(), FilesError> {
+        let Some(ownership) = &self.ownership else { return Ok(()) };
+        ownership.require_lock(&self.lock).map_err(failed("use", &self.directory))
     }
 
     /// Sets the ballast file. A server uses this file to reserve space on a copy-on-write file system.
@@ -71,13 +164,13 @@ impl Files {
     /// Frees disk space by deleting the ballast file, which exists only to reserve space. Does nothing if there is no
     /// such file.
     pub(super) fn release_ballast(&self) {
-        self.ballast.iter().for_each(Ballast::release);
+        self.ballast.iter().filter(|_| self.require_lock().is_ok()).for_each(Ballast::release);
     }
 
     /// Recreates the ballast file, which reserves disk space on a copy-on-write file system. Does nothing if the file
     /// exists or is not needed. Returns `false` if there is not enough space.
     pub(super) fn restore_ballast(&self) -> bool {
-        self.ballast.as_ref().is_none_or(Ballast::restore)
+        self.ballast.as_ref().filter(|_| self.require_lock().is_ok()).is_none_or(Ballast::restore)
     }
 
     /// Applies the repairs from log recovery and makes them durable. Most repairs rewrite the end of the log, which
@@ -107,7 +200,7 @@ impl Files {
 
     /// Returns a second writer for the same directory. The two writers must not modify the same files.
     pub(crate) fn background(&self) -> BackgroundFiles {
-        BackgroundFiles::new(self.directory.clone(), self.quota.clone(), self.lock.clone())
+        BackgroundFiles::new(self.directory.clone(), self.quota.clone(), self.lock.clone(), self.ownership.clone())
     }
 
     /// Applies one operation, which becomes durable at the next [`sync`](Self::sync).
@@ -130,7 +223,7 @@ impl Files {
     pub(crate) fn sync(&mut self) -> Result<(), FilesError> {
         self.write_tail()?;
         let Some(name) = self.dirty.take() else { return Ok(()) };
-        self.open(&name)?.sync()
+        self.unless_lost(&name, |files| files.open(&name)?.sync()).map(drop)
     }
 
     fn write(&mut self, name: &FileName, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
@@ -164,9 +257,14 @@ impl Files {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
+        self.unless_lost(name, |files| files.write_to_open(name, offset, bytes)).map(drop)
+    }
+
+    fn write_to_open(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
         let quota = self.quota.clone();
         let open = self.open(name)?;
         open.write_at(&quota, offset, bytes)?;
+        open.samples.record(offset, bytes);
         if bytes.len() <= SMALL_BYTES {
             open.write_ahead(offset + bytes.len() as u64);
         }
@@ -208,6 +306,11 @@ impl Files {
     /// Reserves disk space so that later writes within the first `size` bytes need no new blocks. Returns `false` and
     /// leaves the file unchanged if there is not enough space.
     pub(crate) fn reserve(&mut self, name: &str, size: u64) -> Result<bool, FilesError> {
+        // A refusal would be taken for a full disk.
+        Ok(self.unless_lost(name, |files| files.allocate(name, size))?.unwrap_or(true))
+    }
+
+    fn allocate(&mut self, name: &str, size: u64) -> Result<bool, FilesError> {
         let path = self.directory.join(name);
         let is_new = !self.open.contains_key(name) && !path.exists();
         let open = match self.open(name) {
@@ -247,6 +350,7 @@ impl Files {
     /// Returns the open file `name`, opening or creating it if necessary.
     fn open(&mut self, name: &str) -> Result<&mut Open, FilesError> {
         if !self.open.contains_key(name) {
+            self.require_lock()?;
             self.close_some();
             let open = Open::open_or_create(&self.directory, name)?;
             self.open.insert(name.to_owned(), open);

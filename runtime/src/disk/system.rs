@@ -9,6 +9,7 @@ use std::sync::Once;
 use rustix::io::Errno;
 
 use super::Quota;
+use super::probe::{Samples, is_absent};
 use crate::platform;
 
 /// The permissions of new files. Only the agent's user has access, because the files contain client data.
@@ -46,9 +47,20 @@ impl FilesError {
         !self.is_sync && self.is_out_of_space()
     }
 
+    /// Returns whether a file or a directory that the operation needed does not exist.
+    pub(super) fn is_absent(&self) -> bool {
+        is_absent(&self.source)
+    }
+
     /// Returns whether the disk was full, regardless of whether data may have been lost.
     pub(super) fn is_out_of_space(&self) -> bool {
         is_full(&self.source)
+    }
+}
+
+impl From<FilesError> for io::Error {
+    fn from(error: FilesError) -> Self {
+        error.source
     }
 }
 
@@ -73,6 +85,7 @@ pub(super) struct Open {
     pub(super) resized: bool,
     /// The start offset of the file's unwritten part.
     blank_from: u64,
+    pub(super) samples: Samples,
 }
 
 impl Open {
@@ -84,7 +97,15 @@ impl Open {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 create_folders(directory, name)?;
                 let file = options().create_new(true).open(&path).map_err(failed("create", &path))?;
-                Ok(Self { file, path, entry_durable: false, size: 0, resized: false, blank_from: 0 })
+                Ok(Self {
+                    file,
+                    path,
+                    entry_durable: false,
+                    size: 0,
+                    resized: false,
+                    blank_from: 0,
+                    samples: Samples::default(),
+                })
             }
             Err(error) => Err(failed("open", &path)(error)),
         }
@@ -94,7 +115,15 @@ impl Open {
     pub(super) fn existing(path: &Path) -> io::Result<Self> {
         let file = options().open(path)?;
         let size = file.metadata()?.len();
-        Ok(Self { file, path: path.to_owned(), entry_durable: true, size, resized: false, blank_from: size })
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+            entry_durable: true,
+            size,
+            resized: false,
+            blank_from: size,
+            samples: Samples::default(),
+        })
     }
 
     /// Returns whether the file's metadata is durable, so that only its data may still need a sync.
@@ -141,6 +170,7 @@ impl Open {
     /// Truncates the file or extends it with zeros. Also frees any space reserved past the end of the file.
     pub(super) fn set_len(&mut self, size: u64) -> Result<(), FilesError> {
         self.file.set_len(size).map_err(failed("truncate", &self.path))?;
+        self.samples = Samples::default();
         (self.size, self.resized, self.blank_from) = (size, true, size);
         Ok(())
     }
@@ -206,18 +236,41 @@ fn create_folders(directory: &Path, name: &str) -> Result<(), FilesError> {
     Ok(())
 }
 
+/// Durably creates a directory and its missing parents, which only their owner can access.
+///
+/// # Errors
+/// Fails if a directory cannot be created, or if its parent cannot be synced.
+pub fn create_directories(path: &Path) -> Result<(), FilesError> {
+    if path.exists() {
+        // A killed process may have created the directory without a sync. A failure is expected below a read-only or
+        // foreign parent, in which no such process can have created it.
+        let _ = File::open(parent(path)).and_then(|parent| parent.sync_all());
+        return Ok(());
+    }
+    create_directories(parent(path))?;
+    create_directory(path)
+}
+
 /// Durably creates a directory, whose parent must already exist.
 pub(crate) fn create_directory(path: &Path) -> Result<(), FilesError> {
     match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
-        Ok(()) => sync_directory(parent(path)),
+        Ok(()) => sync_name(path).map_err(failed_sync(parent(path))),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(failed("create the directory", path)(error)),
     }
 }
 
+/// Makes the name of a new file or directory durable. Tolerates a write-only parent, which cannot be opened for a sync.
+pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+    match sync_entries(parent(path)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
+    }
+}
+
 /// Makes a directory's entries durable. Some file systems, such as certain shared folders in virtual machines, cannot
 /// sync a directory. In that case, this function logs a warning once and succeeds.
-pub(crate) fn sync_entries(path: &Path) -> io::Result<()> {
+fn sync_entries(path: &Path) -> io::Result<()> {
     static WARNED: Once = Once::new();
     match File::open(path).and_then(|directory| directory.sync_all()) {
         Err(error) if is_sync_unsupported(&error) => {

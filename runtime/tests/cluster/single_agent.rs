@@ -297,7 +297,7 @@ async fn unwritable_log_ends_the_process() {
     assert!(said.contains("raft/wal-") && said.contains("stopping the agent"), "{said}");
 }
 
-/// Starts an agent, deletes its log directory, and keeps writing. The agent eventually fails to create a new log file
+/// Starts an agent, puts directories in the way of its next segments, and keeps writing. The agent eventually fails to create a new log file
 /// and exits the process.
 async fn write_until_it_ends(directory: &Path) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -308,8 +308,9 @@ async fn write_until_it_ends(directory: &Path) {
     let server = start(config, data.into(), listener, 1).unwrap();
     let handle = server.handle();
     put(&handle, "key", "value").await;
-    std::fs::remove_dir_all(directory.join("raft")).unwrap();
-    std::fs::write(directory.join("raft"), "no directory").unwrap();
+    let segments = (1..10).map(|number| directory.join(lictor_core::wal::segment_name(number)));
+    // The first names are taken by segments.
+    segments.for_each(|path| drop(std::fs::create_dir(path)));
     let large = vec![1; 500 << 10];
     with_timeout("the process ends", async {
         loop {

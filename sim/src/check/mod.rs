@@ -11,7 +11,10 @@ pub(crate) mod bystanders;
 pub(crate) mod casualties;
 pub(crate) mod catalog;
 pub(crate) mod catch_up;
+pub(crate) mod causes;
 pub(crate) mod changes;
+mod deleted_files;
+pub(crate) mod disk_space;
 pub(crate) mod dns;
 pub(crate) mod draining;
 pub(crate) mod elections;
@@ -58,6 +61,7 @@ pub(crate) mod slow_links;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod stores;
+mod sync_recovery;
 pub(crate) mod visibility;
 pub(crate) mod wakes;
 pub(crate) mod watch;
@@ -97,6 +101,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
     let mut checkers: Vec<Box<dyn Checker>> = vec![
         Box::new(stores::Stores::default()),
         Box::new(power_cuts::PowerCuts::new(plan)),
+        Box::new(deleted_files::DeletedFiles),
         Box::new(promises::Promises::default()),
         Box::new(session_log::SessionLog::default()),
         Box::new(locks::Locks::default()),
@@ -117,6 +122,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(names::Discovery::default()),
         Box::new(propagation::Propagation::new(plan)),
         Box::new(visibility::Visibility::default()),
+        Box::new(sync_recovery::SyncRecovery::default()),
         Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),
         Box::new(needless_failures::NeedlessFailures),

@@ -19,7 +19,8 @@ pub(super) const NEED_SPARE_SERVER: [&str; 8] =
     ["wipe", "rot", "lost_files", "zeroed_log", "lying_syncs", "move", "leave", "impostor"];
 
 /// The faults that affect the raft log or the raft configuration, and so apply only to servers.
-const ONLY_SERVERS: [&str; 5] = ["rot", "lost_files", "zeroed_log", "dismissal", "handover"];
+const ONLY_SERVERS: [&str; 7] =
+    ["deleted_files", "moved_directory", "rot", "lost_files", "zeroed_log", "dismissal", "handover"];
 
 /// The faults that affect the links between the hosts of a datacenter.
 const NETWORK_FAULTS: [&str; 8] =

@@ -9,6 +9,7 @@ mod ambushes;
 pub mod catalog;
 mod comeback;
 pub(crate) mod connections;
+pub(crate) mod deletions;
 pub mod disks;
 mod draw;
 pub(crate) mod effect;
@@ -20,7 +21,7 @@ pub(crate) mod incidents;
 mod last_voter;
 pub mod machines;
 pub mod members;
-mod messages;
+pub(crate) mod messages;
 pub(crate) mod mistakes;
 pub(crate) mod neighbours;
 pub mod network;
@@ -295,6 +296,8 @@ const KINDS: &[&Kind] = &[
     &fleet::RotatedToken::KIND,
     &last_voter::LastVoter::KIND,
     &comeback::Comeback::KIND,
+    &deletions::DeletedFiles::KIND,
+    &deletions::MovedDirectory::KIND,
 ];
 
 fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dyn Fault>, serde_json::Error> {

@@ -487,6 +487,10 @@ impl World {
                     event_log::name(host)
                 ));
             }
+            Notice::Files(io::FilesEvent::Complete { .. }) => {
+                self.hosts[host].drop_deleted_files();
+                self.hosts[host].log_marks.resume(self.now);
+            }
             Notice::DiskFull => self.stats.disks_full += 1,
             Notice::Dropped { .. } => self.stats.messages_dropped += 1,
             Notice::Raft(raft::Event::BecameLeader { .. } | raft::Event::LeaderChanged { .. })

@@ -133,6 +133,7 @@ impl World {
         self.hosts[host].work.keyring_writes += u64::from(job.ops.iter().any(is_keyring));
         self.hosts[host].log_marks.begin(&job)?;
         self.hosts[host].note_snapshot_origins(&job.ops);
+        self.hosts[host].note_rewrite(&job.ops);
         if self.hosts[host].disk.submit_job(job) {
             self.begin_file_task(host);
         }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use lictor_core::file::Integrity;
 use lictor_core::time::{Duration, Instant};
 
 use super::World;
@@ -24,8 +25,9 @@ pub(crate) enum Cause {
     Stopping,
     /// The host is paused, or the agent's thread is stalled.
     Suspended,
+    /// The disk is slow, or the server waits for its lost files.
     SlowDisk,
-    /// The disk is full, or may fill up.
+    /// The disk is full or may fill up, or the server has lost its directory and writes nothing.
     FullDisk,
 }
 
@@ -40,8 +42,8 @@ impl Cause {
             Self::Down => host.agent.is_none(),
             Self::Stopping => host.is_stopping(),
             Self::Suspended => host.runs_at(now) > now,
-            Self::SlowDisk => host.disk_factor > 1 || host.job_factor > 1,
-            Self::FullDisk => host.disk.is_limited() || host.disk.is_blocked,
+            Self::SlowDisk => host.disk_factor > 1 || host.job_factor > 1 || host.integrity() != Integrity::Intact,
+            Self::FullDisk => host.disk.is_limited() || host.disk.is_blocked || host.integrity() == Integrity::Disowned,
         }
     }
 }

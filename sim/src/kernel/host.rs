@@ -20,6 +20,7 @@ use lictor_core::time::{Duration, Instant};
 use lictor_core::wal;
 
 use super::clock::Clock;
+use super::deleted_files::DeletedFiles;
 use super::disk::{Disk, SECTOR, SEGMENT_HEADER_BYTES};
 use super::fault::Return;
 use super::log_marks::LogMarks;
@@ -60,6 +61,7 @@ pub(crate) struct Host {
     pub(crate) must_rejoin: bool,
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
+    pub(crate) deleted: DeletedFiles,
     pub(crate) rng: Rng,
     pub(crate) disk_rng: Rng,
     /// The agent, or `None` while the host is down.
@@ -268,6 +270,7 @@ impl Host {
             clock: Clock::new(Instant::from_millis(host.clock_ms), host.drift_ppm),
             plan: host,
             disk: Disk::default(),
+            deleted: DeletedFiles::default(),
             rng: stream(plan.seed, Stream::Host(number)),
             disk_rng: stream(plan.seed, Stream::Disk(number)),
             agent: None,
@@ -477,6 +480,7 @@ impl Host {
             self.last_durable = agent.raft_status().durable.0;
         }
         self.view = None;
+        self.deleted = DeletedFiles::default();
         self.inbox.clear();
         self.waiting.clear();
         self.drain = None;

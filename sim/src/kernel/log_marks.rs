@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use lictor_core::file::Integrity;
 use lictor_core::id::{JobId, WriteSeq};
 use lictor_core::io::{FileOp, Job, JobOutcome};
 use lictor_core::recovery::LogMark;
@@ -54,6 +55,13 @@ impl LogMarks {
         self.unmarked.push_back((seq, now));
     }
 
+    /// Records that the agent has its files again. Writes that reached lost files were never durable, and a mark that was
+    /// refused meanwhile is retried as after a full disk.
+    pub(super) fn resume(&mut self, now: Instant) {
+        self.unmarked.clear();
+        self.grace_until = now + FULL_DISK_GRACE;
+    }
+
     /// Records the start of a file task. If the task writes the log mark file, checks that the new contents are valid.
     pub(super) fn begin(&mut self, job: &Job) -> CheckOutcome {
         for op in &job.ops {
@@ -97,7 +105,7 @@ impl LogMarks {
         self.on_disk = (outcome == JobOutcome::Done).then_some(marked);
         match outcome {
             JobOutcome::Done => self.unmarked.retain(|(seq, _)| *seq > marked.extent.seq),
-            JobOutcome::NoRoom => self.grace_until = now + FULL_DISK_GRACE,
+            JobOutcome::NoRoom | JobOutcome::Vanished => self.grace_until = now + FULL_DISK_GRACE,
         }
     }
 
@@ -118,7 +126,7 @@ impl World {
         // An agent can measure time only with its own clock.
         let latest = target.clock.lasts(MAX_MARK_DELAY).max(MAX_MARK_DELAY);
         let overdue = target.log_marks.overdue(self.now, target.paused_until.max(target.stalled_until), latest);
-        match overdue.filter(|_| target.agent.is_some()) {
+        match overdue.filter(|_| target.agent.is_some() && target.integrity() == Integrity::Intact) {
             Some(seq) => Err(violation!(
                 "disk/mark-renewed",
                 [Server(target.server), Disk],

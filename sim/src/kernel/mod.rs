@@ -13,6 +13,7 @@ mod calm;
 pub(crate) mod checker;
 pub(crate) mod clock;
 mod damage;
+mod deleted_files;
 pub(crate) mod directed;
 pub(crate) mod disk;
 mod disks;
@@ -109,6 +110,8 @@ enum Event {
     Reserved { host: usize, generation: u64, file: FileName, size: u64, granted: bool },
     /// A disk has completed a file task, or failed it for lack of space.
     FileTaskDone { host: usize, generation: u64 },
+    /// A check of a server's files begins or ends.
+    FileCheck { host: usize, generation: u64 },
     /// A workload's timer expires.
     Timer { workload: usize, timer: u64 },
     /// A client's timeout expires.
@@ -427,6 +430,7 @@ impl World {
                 self.on_reserved(host, generation, file, size, granted);
             }
             Event::FileTaskDone { host, generation } => self.on_file_task_done(host, generation),
+            Event::FileCheck { host, generation } => self.on_file_check(host, generation),
             Event::Timer { workload, timer } => {
                 return self.with_workload(workload, |workload, world| workload.handle_timer(world, timer));
             }

@@ -253,6 +253,7 @@ impl World {
                     StepDown::HigherTerm => "it saw a higher term",
                     StepDown::LostQuorum => "it lost contact with a quorum",
                     StepDown::Removed => "it is no longer a voter",
+                    StepDown::Suspended => "it has lost its files",
                     StepDown::LogRefused => "the followers have no disk space for new entries",
                 };
                 log_event!(self, Kind::StepDown, "{me} steps down as leader of term {term}: {reason}");

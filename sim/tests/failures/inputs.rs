@@ -11,7 +11,7 @@ use lictor_sim::{CheckOutcome, Checker, Phase, Plan, Simulation, World};
 use lictor_tests::require_full_size;
 
 /// Where to look for the less common inputs: the kind, a scenario, and a text in the JSON of the promising plans.
-const SOURCES: [(&str, &str, &str); 21] = [
+const SOURCES: [(&str, &str, &str); 22] = [
     ("Backlog", "mixed", "\"crowd\""),
     ("Drain", "mixed", "\"graceful_restart\""),
     ("Discovered", "mixed", "\"discovers\":true"),
@@ -32,6 +32,7 @@ const SOURCES: [(&str, &str, &str); 21] = [
     ("Disconnected", "kv", "\"crash\""),
     ("Unreachable", "kv", "\"partition\""),
     ("Hangup", "kv", "\"pause\""),
+    ("Files", "kv", "\"deleted_files\""),
     ("TimeOfDay", "kv", ""),
 ];
 

@@ -29,6 +29,7 @@ mod configuration;
 mod consul_name;
 mod consul_versions;
 mod datacenters;
+mod deleted_files;
 mod discovery;
 mod disk_full;
 mod dns;

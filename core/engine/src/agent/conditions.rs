@@ -1,13 +1,16 @@
 //! Determines this agent's problems, which it advertises to the other members.
 
+use std::net::SocketAddr;
+
 use super::Agent;
 use super::diagnosis::server_ports::ROUND;
 use super::raft_view::RaftView;
 use crate::api::storage::{Quota, WARNING_PERCENT};
-use crate::gossip::State;
+use crate::disk::file::Integrity;
+use crate::gossip::{Member, State};
 use crate::peers::rpc::Body;
 use crate::protocol::Protocol;
-use crate::status::{Condition, Inspection, Kind, Level, advertises};
+use crate::status::{Condition, Inspection, Kind, Level, NAMED_AGENTS, Shortage, advertises, loses_large_packets_to};
 
 impl Agent {
     /// Returns this agent's problems as of the last [`Input::Inspection`](crate::io::Input::Inspection).
@@ -19,7 +22,11 @@ impl Agent {
     pub(super) fn handle_inspection(&mut self, inspection: &Inspection) {
         self.check_server_ports();
         self.query_service_count();
+        self.observe_sync_obstacles();
         self.query_removed_members();
+        self.query_clocks();
+
+        self.storage.handle_free_space(inspection.disk.map(|disk| disk.free_bytes));
 
         let mut conditions = inspection.conditions();
         // A cause that lies elsewhere could make all client agents gossip these conditions at once.
@@ -51,14 +58,23 @@ impl Agent {
                     detail: setting.to_owned(),
                 });
             }
+            if self.storage.snapshots.is_failing() {
+                conditions.push(Condition::new(Level::Failing, Kind::RaftSnapshot));
+            }
             conditions.extend(self.gossip_port_condition());
+            conditions.extend(self.files_condition());
+            conditions.extend(self.packet_size_conditions());
         } else {
             conditions.extend(self.catalog_condition());
         }
         if let Some(addresses) = self.diagnosis.server_ports.blocked() {
             conditions.push(Condition { level: Level::Warning, kind: Kind::ServerPort, detail: addresses.to_string() });
         }
+        if let Some(seconds) = self.diagnosis.wall_clock.error_seconds() {
+            conditions.push(Condition { level: Level::Warning, kind: Kind::Clock, detail: seconds.to_string() });
+        }
         conditions.extend(self.quota_condition());
+        self.add_refusals(&mut conditions);
         for name in self.small_servers() {
             conditions.push(Condition { level: Level::Warning, kind: Kind::SmallServer, detail: name });
         }
@@ -68,11 +84,94 @@ impl Agent {
         conditions.sort();
         self.diagnosis.conditions.clone_from(&conditions);
 
+        conditions.retain(|condition| condition.kind != Kind::Clock || self.may_gossip_clock());
         // One server's firewall affects all client agents, so only servers gossip it.
         conditions.retain(|condition| self.cx.config.server || condition.kind != Kind::ServerPort);
         if conditions != self.membership.conditions {
             self.membership.conditions = conditions;
             self.membership.update_tags(&self.cx);
+        }
+    }
+
+    /// Returns whether this agent may gossip that its clock is wrong. If the servers share a wrong time, all client
+    /// agents would do so.
+    fn may_gossip_clock(&self) -> bool {
+        let is_gossiped = self.membership.conditions.iter().any(|condition| condition.kind == Kind::Clock);
+        let is_named = |member: &&Member| member.status().is_live() && advertises(&member.tags, Kind::Clock);
+        self.cx.config.server || is_gossiped || self.membership.gossip.members().filter(is_named).count() < NAMED_AGENTS
+    }
+
+    /// Requests a test of the packet size, because this server's connection to `address` has failed.
+    pub(super) fn suspect_path(&mut self, address: SocketAddr) {
+        if self.cx.config.server {
+            self.membership.test_path_to(address, &self.cx.config.datacenter);
+        }
+    }
+
+    /// Tests the paths to the servers with which replication fails. Returns a warning for each path that loses large
+    /// packets.
+    fn packet_size_conditions(&mut self) -> Vec<Condition> {
+        let raft = RaftView::new(&self.raft);
+        let expected = std::mem::replace(&mut self.diagnosis.inspected_index, raft.last_index);
+        let is_troubled = |id| match raft.followers {
+            Some(_) => raft.responsive_follower(id, ROUND).is_none_or(|progress| progress.matched() < expected),
+            None => raft.leader.is_none(),
+        };
+        for id in raft.members.others(self.cx.config.id).filter(|id| is_troubled(*id)) {
+            if let Some(name) = self.membership.server_member(id).map(|member| member.name.clone()) {
+                self.membership.gossip.test_packet_size(&name);
+            }
+        }
+
+        let names = self.membership.advance_size_tests(&mut self.cx);
+        let condition = |name| Condition { level: Level::Warning, kind: Kind::LargePackets, detail: name };
+        names.iter().map(ToString::to_string).map(condition).collect()
+    }
+
+    /// Returns a server's report that it has lost files, or has recently written them again.
+    fn files_condition(&self) -> Option<Condition> {
+        let detail = match self.storage.integrity() {
+            Integrity::Intact => {
+                let was_suspended = self.storage.was_suspended(self.cx.now);
+                return was_suspended.then(|| Condition::new(Level::Warning, Kind::DataFiles));
+            }
+            Integrity::Rewriting => "",
+            Integrity::NoSpace => Condition::NO_SPACE,
+            Integrity::Disowned => Condition::DISOWNED,
+        };
+        Some(Condition { level: Level::Failing, kind: Kind::DataFiles, detail: detail.to_owned() })
+    }
+
+    /// Records that a write was refused, and reports a new cause at once.
+    pub(super) fn note_refusal(&mut self, shortage: Shortage) {
+        let is_new = self.diagnosis.refusals.note(self.cx.now, shortage);
+        if !is_new || is_reported(&self.diagnosis.conditions, shortage) {
+            return;
+        }
+        for conditions in [&mut self.diagnosis.conditions, &mut self.membership.conditions] {
+            conditions.push(shortage.condition());
+            conditions.sort();
+        }
+        self.membership.update_tags(&self.cx);
+    }
+
+    /// Adds the reasons for which this agent refuses writes.
+    fn add_refusals(&mut self, conditions: &mut Vec<Condition>) {
+        let refusals = &mut self.diagnosis.refusals;
+        let largest = self.cx.config.limits.value_bytes.max(refusals.entry_bytes);
+        if self.raft.is_leader() && !self.storage.has_space(largest) {
+            conditions.push(Shortage::LogSpace.condition());
+        } else {
+            refusals.forget(Shortage::LogSpace);
+        }
+        if is_reported(conditions, Shortage::Quota) {
+            refusals.forget(Shortage::Quota);
+        }
+
+        for shortage in refusals.poll(self.cx.now) {
+            if !is_reported(conditions, shortage) {
+                conditions.push(shortage.condition());
+            }
         }
     }
 
@@ -103,6 +202,12 @@ impl Agent {
         live.retain(|server| server.id != self.cx.config.id && is_alive(server.name.as_str()));
         // The answers of an old server arrive, but are refused.
         live.retain(|server| server.protocol >= Protocol::FLOOR);
+        // The warning about large packets already explains why such a server is silent.
+        let gossip = &self.membership.gossip;
+        let blames_path = |member: &Member| loses_large_packets_to(&member.tags, &self.cx.config.name);
+        live.retain(|server| {
+            !gossip.is_large_ping_overdue(&server.name) && !gossip.member(server.name.as_str()).is_some_and(blames_path)
+        });
 
         if self.raft.is_leader() {
             let raft = RaftView::new(&self.raft);
@@ -186,4 +291,10 @@ impl Agent {
         };
         Some(Condition { level, kind, detail: quota.bytes.to_string() })
     }
+}
+
+/// Returns whether `conditions` already explain the refusals for `shortage`.
+fn is_reported(conditions: &[Condition], shortage: Shortage) -> bool {
+    let is_at_quota = conditions.iter().any(|it| it.kind == Kind::Quota && it.level == Level::Failing);
+    shortage == Shortage::Quota && is_at_quota || conditions.contains(&shortage.condition())
 }

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::action::Action;
+use super::essential_files::EssentialFiles;
 use super::file_tasks::{FileTasks, Purpose, WhenDurable};
 use crate::api::audit::Attribution;
 use crate::api::caveat::Caveat;
@@ -19,7 +20,7 @@ use crate::api::{Completion, Error, Reply};
 use crate::config::Config;
 use crate::disk::file::{FileName, FileOp, Job};
 use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
-use crate::id::{CallId, Index, PeerId};
+use crate::id::{CallId, Index, JobId, PeerId};
 use crate::identity;
 use crate::io::{Notice, Output, PoolEvent};
 use crate::peers::packet::{Header, Packet};
@@ -55,8 +56,15 @@ pub(super) struct Context {
     pub(super) now: Instant,
     pub(super) config: Arc<Config>,
     pub(super) rare_odds: Odds,
+    /// How far this server's wall clock may be ahead of the other servers' clocks. It is zero unless the clock is far off.
+    pub(super) clock_excess: Duration,
     /// The file tasks that the driver has not completed yet.
     pub(super) file_tasks: FileTasks,
+    pub(super) essential: EssentialFiles,
+    /// Whether file tasks fail without reaching the driver, because the server has lost its data directory.
+    pub(super) refuses_file_tasks: bool,
+    /// The refused tasks whose failure has not been delivered.
+    refused_file_tasks: Vec<JobId>,
     /// The checksum of the datacenter's name. Every message carries this checksum.
     cluster: u32,
     /// The identity of this agent's cluster, as its packets carry it. `Membership` maintains this field.
@@ -84,7 +92,11 @@ impl Context {
             now,
             rare_odds: Odds::new(config.rare_choices),
             config,
+            clock_excess: Duration::ZERO,
             file_tasks: FileTasks::default(),
+            essential: EssentialFiles::default(),
+            refuses_file_tasks: false,
+            refused_file_tasks: Vec::new(),
             cluster,
             header: Header::default(),
             outputs: VecDeque::new(),
@@ -277,8 +289,22 @@ impl Context {
     pub(super) fn change_files(&mut self, purpose: Purpose, ops: Vec<FileOp>) {
         if !ops.is_empty() {
             let id = self.file_tasks.begin(purpose);
-            self.output(Output::Job(Job { id, ops, is_synced: true }));
+            self.submit(Job { id, ops, is_synced: true });
         }
+    }
+
+    fn submit(&mut self, job: Job) {
+        self.essential.begin(job.id, &job.ops);
+        if self.refuses_file_tasks {
+            self.refused_file_tasks.push(job.id);
+        } else {
+            self.output(Output::Job(job));
+        }
+    }
+
+    /// Takes the file tasks that were refused.
+    pub(super) fn take_refused_file_tasks(&mut self) -> Vec<JobId> {
+        std::mem::take(&mut self.refused_file_tasks)
     }
 
     /// Decodes a state file that was read at startup. Returns `None` if the file is missing or unreadable. An
@@ -296,7 +322,22 @@ impl Context {
 
     /// Replaces a state file. `name` is relative to [`FOLDER`] and consists of letters, digits and `/`.
     pub(super) fn write_state<T: Serialize>(&mut self, name: &str, value: &T, then: WhenDurable) {
-        self.change_files(Purpose::State(then), replace(&format!("{FOLDER}{name}"), seal(value).into()).to_vec());
+        let file = format!("{FOLDER}{name}");
+        let ops = replace(&file, seal(value).into()).to_vec();
+        self.change_state(file, ops, then);
+    }
+
+    fn change_state(&mut self, file: FileName, ops: Vec<FileOp>, then: WhenDurable) {
+        let retry = then.is_retried().then(|| ops.clone());
+        self.change_files(Purpose::State(then), ops);
+        self.file_tasks.note_change(file, retry);
+    }
+
+    /// Repeats the changes to state files that have found the disk full.
+    pub(super) fn retry_states(&mut self) {
+        for (file, ops) in self.file_tasks.take_failed() {
+            self.change_state(file, ops, WhenDurable::Nothing);
+        }
     }
 
     /// Writes the log mark, a small file that records where the raft log ends. Recovery uses it to detect lost log
@@ -319,7 +360,7 @@ impl Context {
     /// Deletes a state file.
     pub(super) fn delete_state(&mut self, name: &str) {
         let file = format!("{FOLDER}{name}");
-        self.change_files(Purpose::State(WhenDurable::Nothing), vec![FileOp::Remove { file }]);
+        self.change_state(file.clone(), vec![FileOp::Remove { file }], WhenDurable::Nothing);
     }
 
     /// Applies several state file changes in a single file task. Returns `false` if there are no changes.
@@ -357,12 +398,12 @@ impl Context {
         }
 
         let id = self.file_tasks.begin(Purpose::State(then));
-        self.output(Output::Job(Job { id, ops, is_synced: false }));
+        self.submit(Job { id, ops, is_synced: false });
     }
 }
 
 /// Returns the operations that replace a file atomically, so that a crash leaves either the old or the new content.
-fn replace(file: &str, bytes: Bytes) -> [FileOp; 3] {
+pub(super) fn replace(file: &str, bytes: Bytes) -> [FileOp; 3] {
     let draft = format!("{file}{UNFINISHED}");
     [
         FileOp::Remove { file: draft.clone() },

@@ -17,6 +17,7 @@ use crate::peers::link::{Author, Sender};
 use crate::raft::ChangeError;
 use crate::state::snapshot::Snapshot;
 use crate::state::store::StoreChange;
+use crate::status::Shortage;
 
 impl Agent {
     /// Performs all queued actions, including any actions that are queued in the process.
@@ -117,13 +118,17 @@ impl Agent {
         self.services.registrations.set_silent(is_leaving || self.membership.gossip.is_contested());
         self.services.registrations.close_batch(now);
         self.services.poll_registrations(&mut self.cx);
+        self.probe_for_sync();
         for ticket in self.services.registrations.take_ended_waits(now) {
             self.calls.end_catalog_wait(ticket);
         }
         self.poll_tokens();
         self.membership.show_syncing(&mut self.cx, self.services.registrations.advertises_syncing());
         if self.services.take_new_statuses() {
-            self.calls.wake_local();
+            self.calls.wake_local_health();
+        }
+        for id in self.services.registrations.take_changed_services() {
+            self.calls.wake_local_service(&id);
         }
         if let Some(call) = self.leadership.poll_replication(&mut self.cx, &self.store) {
             // A request from an earlier term may still be pending.
@@ -241,8 +246,8 @@ impl Agent {
                         self.diagnosis.catalog_warning.note_error(error);
                     }
                     self.services.registrations.handle_answer(self.cx.now, number, reply);
-                    // A service may have adopted its tags from the catalog, so wake the queries on local state.
-                    self.calls.wake_local();
+                    // A check may have adopted its status from the catalog.
+                    self.calls.wake_local_health();
                 }
                 InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
                 InternalCall::Token(question) => self.handle_token_reply(question, &reply),
@@ -267,8 +272,13 @@ impl Agent {
 
     /// Passes the outcome of a file task to the state machine that started it.
     pub(super) fn handle_file_task(&mut self, id: JobId, outcome: JobOutcome) {
+        self.cx.essential.finish(id, outcome);
+        self.cx.file_tasks.note_outcome(self.cx.now, id, outcome);
         let then = match self.cx.file_tasks.finish(id) {
             None => return,
+            Some(Purpose::Rewrite) => {
+                return self.storage.continue_rewrite(&mut self.cx, id, outcome, self.raft.log().last());
+            }
             Some(Purpose::Snapshot(task)) => {
                 if let Some((snapshot, receipt)) = self.storage.handle_snapshot_task(&mut self.cx, id, task, outcome) {
                     self.install_snapshot(snapshot, receipt);
@@ -278,7 +288,19 @@ impl Agent {
             Some(Purpose::State(then)) => then,
         };
 
-        let reply = || if outcome == JobOutcome::Done { Ok(Response::Done(true)) } else { Err(Error::DiskFull) };
+        let is_for_client =
+            matches!(then, WhenDurable::Answer(_) | WhenDurable::Registration(_) | WhenDurable::CheckStates);
+        if is_for_client && outcome == JobOutcome::NoRoom {
+            self.note_refusal(Shortage::FileSpace);
+        }
+
+        let reply = || match outcome {
+            JobOutcome::Done => Ok(Response::Done(true)),
+            JobOutcome::NoRoom => Err(Error::DiskFull),
+            JobOutcome::Vanished => Err(Error::NoAnswer),
+        };
+        // The state machines retry every failed write like one that found the disk full.
+        let outcome = if outcome == JobOutcome::Done { outcome } else { JobOutcome::NoRoom };
         match then {
             WhenDurable::Nothing => {}
             WhenDurable::Answer(ticket) => self.calls.reply(ticket, reply()),
@@ -300,7 +322,7 @@ impl Agent {
             WhenDurable::DatacenterNames => self.membership.handle_datacenter_names_written(outcome),
             WhenDurable::ServerNames => self.membership.handle_server_names_written(self.cx.now, outcome),
             WhenDurable::CheckStates => {
-                for ticket in self.services.registrations.handle_states_written(outcome) {
+                for ticket in self.services.registrations.handle_states_written(self.cx.now, outcome) {
                     self.calls.reply(ticket, reply());
                 }
             }

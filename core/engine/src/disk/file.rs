@@ -1,6 +1,10 @@
 //! The file operations that the engine requests and that every driver must implement.
 
+mod check;
+
 use bytes::Bytes;
+
+pub use check::{Directory, Disowned, FileCheck, FileReport, Found, Integrity, Stamp};
 
 use crate::id::{JobId, WriteSeq};
 
@@ -36,13 +40,16 @@ pub struct Job {
     pub is_synced: bool,
 }
 
-/// The result of a [`Job`]. Any disk error other than a full disk terminates the process.
+/// The result of a [`Job`]. Any other disk error terminates the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobOutcome {
     /// All operations are durable.
     Done,
     /// The disk is full. Some operations may have been performed, fully or partially.
     NoRoom,
+    /// Another program has removed a file that the task needs, or the server has lost its data directory. Some operations
+    /// may have been performed.
+    Vanished,
 }
 
 /// An operation on one file.

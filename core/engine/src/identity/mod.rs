@@ -198,6 +198,11 @@ pub enum NotReady {
     /// The server knew agents below the floor before its restart, and has not heard of them since.
     #[error("waiting to learn whether the agents that needed an upgrade before this server's restart are still alive")]
     UnseenOldAgents,
+    /// The server has lost files that it relies on, or its data directory.
+    #[error(
+        "files in this server's data directory were deleted or replaced: see `lictor status` before you restart it"
+    )]
+    LostFiles,
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `raft/wal-…` | segments of the [log](crate::wal) |
 //! | `raft/snapshot-…` | the two newest [snapshots](crate::snapshot) |
-//! | `raft/snapshot.new`, `raft/snapshot.received` | unfinished snapshots, which are unusable after a crash and are removed |
+//! | `raft/snapshot.new`, `raft/snapshot.received`, `raft/wal.new` | unfinished files, which are unusable after a crash and are removed |
 //! | `raft/peers.json` | the operator's list of members, for recovery after the permanent loss of a quorum |
 //! | `raft/lost-…` | the remainder of a log that lost its tail; used only at the operator's request |
 //! | `raft/peers.info` | an explanation of `raft/peers.json` for the operator |
@@ -378,7 +378,7 @@ impl FileNames {
                 names.segments.push(number);
             } else if let Some(position) = snapshot::position_of(&name) {
                 names.snapshots.push(position);
-            } else if name == snapshot::UNFINISHED || name == snapshot::RECEIVED {
+            } else if [snapshot::UNFINISHED, snapshot::RECEIVED, wal::UNFINISHED].contains(&name.as_str()) {
                 names.unfinished.push(name);
             } else if name == bootstrap::FILE {
                 names.has_bootstrap = true;
@@ -416,8 +416,13 @@ fn read_state_file<F: Files>(files: &mut F, name: &str) -> Result<Option<Bytes>,
 }
 
 /// Returns whether the log on disk is at least as long as `extent` records. If the segment `extent.segment` exists, its
-/// size must be at least `extent.bytes`. Otherwise a later segment must contain data.
+/// size must be at least `extent.bytes`. Otherwise a later segment must contain data. So must a segment after a gap,
+/// which has replaced a truncated log.
 fn reaches<F: Files>(files: &mut F, segments: &[u64], extent: wal::Extent) -> Result<bool, F::Error> {
+    let (stale, needed) = split_at_last_gap(segments);
+    if stale.contains(&extent.segment) && !is_blank(files, &wal::segment_name(needed[0]))? {
+        return Ok(true);
+    }
     if segments.contains(&extent.segment) {
         return Ok(files.size(&wal::segment_name(extent.segment))? >= extent.bytes);
     }
@@ -483,8 +488,7 @@ fn read_log<'a, F: Files>(
     scan: &mut SnapshotScan,
     log_bytes: usize,
 ) -> Result<(wal::Recovered, &'a [u64]), Failure<F::Error>> {
-    let gap = segments.windows(2).rposition(|pair| pair[1] != pair[0] + 1).map_or(0, |at| at + 1);
-    let (stale, needed) = segments.split_at(gap);
+    let (stale, needed) = split_at_last_gap(segments);
     if needed.is_empty() && scan.is_any() {
         return Err(Failure::NoLog);
     }
@@ -512,6 +516,11 @@ fn read_log<'a, F: Files>(
         }
         Err(corrupt) => Err(missing(corrupt, stale, needed)),
     }
+}
+
+/// Splits ascending segment numbers into those before the last gap, and the rest.
+fn split_at_last_gap(segments: &[u64]) -> (&[u64], &[u64]) {
+    segments.split_at(segments.windows(2).rposition(|pair| pair[1] != pair[0] + 1).map_or(0, |at| at + 1))
 }
 
 /// Wraps a log corruption error in a `Failure`. If the error was caused by a gap in the segment numbers, reports the

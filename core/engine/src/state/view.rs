@@ -77,6 +77,8 @@ pub(crate) struct AgentStatistics {
     pub(crate) has_reached_server: bool,
     /// Whether this server may have a predecessor in the raft configuration.
     pub(crate) is_replacing: bool,
+    /// Whether a restart would not find this server's state.
+    pub(crate) has_lost_files: bool,
     pub(crate) quota: Option<crate::api::storage::Quota>,
     pub(crate) turnover: turnover::Turnover,
 }
@@ -154,6 +156,7 @@ impl View {
             && Arc::ptr_eq(&self.pool_view, &other.pool_view)
             && (self.statistics.dropped, self.statistics.registered)
                 == (other.statistics.dropped, other.statistics.registered)
+            && self.statistics.has_lost_files == other.statistics.has_lost_files
             && self.statistics.quota == other.statistics.quota
             && self.statistics.sync_failure == other.statistics.sync_failure
             && self.statistics.blocked_ports == other.statistics.blocked_ports

@@ -6,6 +6,9 @@ use crate::gossip::{Identity, Tags};
 /// failure, followed by the detail. The encoding is terse because all tags of a member must fit in 512 bytes.
 const TAG: &str = "lictor_warn";
 
+/// The prefix of a failure whose kind has a digit instead of a letter.
+const FAILING: char = '!';
+
 /// The urgency of a problem. The most urgent level sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -66,6 +69,8 @@ macro_rules! kinds {
 
 // Releases 0.5 to 0.7 gossip the letter `x` for a kind that no longer exists. Do not reuse it.
 kinds! {
+    /// Another program has deleted or replaced files that a server relies on.
+    DataFiles = 'k', "data-files", "Data directory";
     /// The agent has recently refused an agent of another cluster.
     OtherCluster = 'f', "other-cluster", "Another cluster";
     /// The certificate for connections between agents expires soon or has expired.
@@ -78,7 +83,7 @@ kinds! {
     CertificateRefused = 'r', "certificate-refused", "Refused certificate";
     /// The agent refuses a peer's certificate.
     PeerRefused = 'p', "peer-certificate-refused", "Refused peer";
-    /// A server's certificate lacks the name that its datacenter verifies. A digit has no uppercase, so this never fails.
+    /// A server's certificate lacks the name that its datacenter verifies.
     ServerName = '9', "server-name", "Server name";
     /// No server has answered the last `auto_encrypt` request with a certificate.
     AutoEncrypt = 'e', "auto-encrypt", "Automatic certificate";
@@ -102,10 +107,20 @@ kinds! {
     Quota = 'q', "storage-quota", "Storage quota";
     /// The stored data exceeds the default quota, which is not enforced because the data predates it.
     QuotaSuspended = 'w', "storage-quota-suspended", "Suspended storage quota";
+    /// The agent refuses some writes for lack of disk space, memory or quota.
+    WritesRefused = '3', "writes-refused", "Refused writes";
+    /// A server's disk has no room for a raft snapshot.
+    RaftSnapshot = '1', "raft-snapshot", "Raft snapshots";
+    /// The file system of the data directory has few free inodes.
+    Inodes = '2', "inodes", "Inodes";
     /// A server has less memory than a quorum of the servers, and too little for the stored data.
     SmallServer = 'm', "small-server", "Small server";
     /// No other server answers a server's gossip, so the leader may be unable to fail dead nodes.
     GossipPort = 'i', "gossip-port", "Gossip port";
+    /// A server's large packets do not reach another server, although small ones do.
+    LargePackets = '7', "large-packets-lost", "Large packets";
+    /// The agent's wall clock is far from those of the other agents.
+    Clock = '8', "clock", "Wall clock";
     /// A server answers gossip, but not on its server port.
     ServerPort = 'n', "server-port", "Server port";
     /// The agent's node has services that the agent does not have, and that its token cannot read.
@@ -127,7 +142,7 @@ pub struct Condition {
     /// The type.
     pub kind: Kind,
     /// A certificate's expiry in Unix seconds, the name of a datacenter, node or setting, a quota in bytes, addresses that are
-    /// separated by spaces, or an empty string.
+    /// separated by spaces, a clock's lead in seconds, or an empty string.
     pub(crate) detail: String,
 }
 
@@ -136,26 +151,41 @@ impl Condition {
         Self { level, kind, detail: String::new() }
     }
 
+    /// The detail of [`Kind::DataFiles`] if the server has lost its whole data directory.
+    pub(crate) const DISOWNED: &str = "lost";
+    /// The detail of [`Kind::DataFiles`] if the disk has no space for the lost files.
+    pub(crate) const NO_SPACE: &str = "full";
+
     /// Returns the conditions that a member advertises. Skips the kinds of later releases.
-    pub(super) fn of_tags(tags: &Tags) -> impl Iterator<Item = Self> {
+    pub(crate) fn of_tags(tags: &Tags) -> impl Iterator<Item = Self> {
         tags.get(TAG).into_iter().flat_map(|tag| tag.split(',')).filter_map(|item| {
-            let mut chars = item.chars();
+            let mut chars = item.trim_start_matches(FAILING).chars();
             let letter = chars.next()?;
             let kind = Kind::of_letter(letter.to_ascii_lowercase())?;
-            Some(Self { level: Level::failing_if(letter.is_ascii_uppercase()), kind, detail: chars.collect() })
+            let level = Level::failing_if(letter.is_ascii_uppercase() || item.starts_with(FAILING));
+            Some(Self { level, kind, detail: chars.collect() })
         })
     }
 
     fn encode(&self) -> String {
         let letter = self.kind.letter();
-        let letter = if self.level == Level::Failing { letter.to_ascii_uppercase() } else { letter };
-        format!("{letter}{}", self.detail.replace(',', ""))
+        let detail = self.detail.replace(',', "");
+        match self.level {
+            Level::Failing if letter.is_ascii_digit() => format!("{FAILING}{letter}{detail}"),
+            Level::Failing => format!("{}{detail}", letter.to_ascii_uppercase()),
+            Level::Warning => format!("{letter}{detail}"),
+        }
     }
 }
 
 /// Returns whether a member's tags contain a condition of this kind.
 pub(crate) fn advertises(tags: &Tags, kind: Kind) -> bool {
     Condition::of_tags(tags).any(|condition| condition.kind == kind)
+}
+
+/// Returns whether a member's tags say that its large packets do not reach the node `name`.
+pub(crate) fn loses_large_packets_to(tags: &Tags, name: &str) -> bool {
+    Condition::of_tags(tags).any(|condition| condition.kind == Kind::LargePackets && condition.detail == name)
 }
 
 /// Adds sorted conditions to a member's tags. If space is short, drops details and then conditions, starting with the
@@ -167,8 +197,9 @@ pub(crate) fn advertise(conditions: &[Condition], identity: &mut Identity) {
         if identity.check().is_ok() {
             return;
         }
-        if let Some(item) = items.iter_mut().rfind(|item| item.len() > 1) {
-            item.truncate(1);
+        let detail_start = |item: &str| 1 + usize::from(item.starts_with(FAILING));
+        if let Some(item) = items.iter_mut().rfind(|item| item.len() > detail_start(item)) {
+            item.truncate(detail_start(item));
         } else {
             items.pop();
         }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::backups::Backups;
-use super::condition::{Condition, Kind, Level};
+use super::condition::{Condition, Kind, Level, advertises};
+use super::shortage::Shortage;
 use super::summary::{first_names, list_names};
 use crate::api::storage::{ByteSize, DEFAULT_VALUE_BYTES, Quota, WARNING_PERCENT};
 use crate::backup::{self, Report};
@@ -37,6 +38,7 @@ pub struct Warning {
 #[must_use]
 pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
     Some(match warnings.iter().find(|warning| warning.level == Level::Failing)?.kind {
+        Kind::DataFiles => "A server has lost its files.",
         Kind::OtherCluster => "Agents of another cluster were refused.",
         Kind::CertificateExpiry | Kind::HttpsExpiry | Kind::CaExpiry => "A certificate must be replaced now.",
         Kind::CertificateRefused | Kind::PeerRefused | Kind::ServerName => "A certificate is refused.",
@@ -48,8 +50,12 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::CatalogSync => "Registrations are rejected.",
         Kind::HiddenServices => "Unchecked services remain in the catalog.",
         Kind::Quota | Kind::QuotaSuspended => "The stored data has reached its quota.",
+        Kind::WritesRefused | Kind::Inodes => "A server's disk is almost full.",
+        Kind::RaftSnapshot => "A server cannot store raft snapshots.",
         Kind::GossipPort => "Gossip between the servers is blocked.",
         Kind::ServerPort => "A server port is blocked.",
+        Kind::LargePackets => "Large packets between servers are lost.",
+        Kind::Clock => "A wall clock is wrong.",
         Kind::SmallServer => "A server has too little memory.",
         Kind::OldAgent | Kind::OldDatacenter => "An agent is too old for this release.",
         Kind::Unenforced => "Unauthenticated hosts can join.",
@@ -86,12 +92,19 @@ impl Observations {
             self.has_floor |= refuses_old_agents(tags);
         }
         if let Some(report) = tags.get(backup::TAG).and_then(|tag| Report::parse(tag)) {
-            self.backups.get_or_insert_default().add(name, is_alive, report, self.time_of_day);
+            let backups = self.backups.get_or_insert_default();
+            backups.has_wrong_clock |= is_alive && report.last_good.is_some() && advertises(tags, Kind::Clock);
+            backups.add(name, is_alive, report, self.time_of_day);
         }
     }
 
     /// Adds the `Stats` of `/v1/agent/self`. `name` is the queried agent's name.
     pub fn add_statistics(&mut self, name: &str, stats: &BTreeMap<String, BTreeMap<String, String>>) {
+        // The caller usually shares the queried agent's clock.
+        if let Some(backups) = &mut self.backups {
+            backups.has_wrong_clock |= self.advertised.iter().any(|(it, node)| it.kind == Kind::Clock && node == name);
+        }
+
         let stat = |section: &str, key: &str| stats.get(section)?.get(key);
         let mut add =
             |level, kind, text| self.explained.push(Warning { level, kind, nodes: vec![name.to_owned()], text });
@@ -217,6 +230,28 @@ impl Condition {
         Some(Duration::from_secs(expiry).saturating_sub(time_of_day))
     }
 
+    fn describe_files(&self, who: &str) -> String {
+        const SAVE: &str =
+            "Unless other servers are healthy, run `lictor snapshot save -stale` there before a restart.";
+        match self.detail.as_str() {
+            _ if self.level == Level::Warning => format!(
+                "Files in the data directory of {who} were deleted or replaced, and are complete again. Find the program \
+                 that changed them. The log there has details."
+            ),
+            Self::DISOWNED => format!(
+                "The data directory of {who}, its lock or its node ID was deleted or replaced, so the server stores \
+                 nothing. {SAVE}"
+            ),
+            Self::NO_SPACE => format!(
+                "Files in the data directory of {who} were deleted or replaced, and the disk is too full to write them \
+                 again. Free some space. {SAVE}"
+            ),
+            _ => {
+                format!("Files in the data directory of {who} were deleted or replaced, and are still missing. {SAVE}")
+            }
+        }
+    }
+
     /// Describes the problem and its remedy. `who` names the agents that have the problem.
     #[must_use]
     pub fn describe(&self, who: &str, time_of_day: Duration) -> String {
@@ -228,6 +263,7 @@ impl Condition {
         };
         let at = if self.detail.is_empty() { String::new() } else { format!(" at {}", self.detail.replace(' ', ", ")) };
         match self.kind {
+            Kind::DataFiles => self.describe_files(who),
             Kind::OtherCluster => format!("An agent of another cluster was refused by {who}. {ASK}"),
             Kind::CertificateExpiry => expiry("TLS certificate", "cert_file"),
             Kind::HttpsExpiry => expiry("HTTPS certificate", "tls.https.cert_file"),
@@ -275,6 +311,8 @@ impl Condition {
                 "No other server answers the gossip of {who}{at}, so dead nodes may keep their services and locks. Check \
                  that the servers' firewalls admit UDP and TCP to the gossip port."
             ),
+            Kind::LargePackets => self.describe_large_packets(who),
+            Kind::Clock => self.describe_clock(who),
             // The answers may be addressed to this agent's own server port.
             Kind::ServerPort if self.detail.contains(' ') => format!(
                 "Check the firewall and the TLS settings of {who}: gossip works, but no answer arrives from the \
@@ -294,6 +332,15 @@ impl Condition {
                  Deregister them from the catalog, or give the agent's token service:read for all services."
             ),
             Kind::Quota | Kind::QuotaSuspended => self.describe_quota(),
+            Kind::WritesRefused => Shortage::describe(&self.detail, who),
+            Kind::RaftSnapshot => format!(
+                "The disk of {who} has no room for a raft snapshot, so it will fill up. Free space or inodes there, or \
+                 delete data."
+            ),
+            Kind::Inodes => format!(
+                "The disk of {who} has few or no free inodes, and writes that need a new file fail without one. Delete \
+                 other files on the file system of its data directory."
+            ),
             Kind::SmallServer => {
                 let server =
                     if self.detail.is_empty() { "A server".to_owned() } else { format!("Server {}", self.detail) };
@@ -324,6 +371,22 @@ impl Condition {
         }
     }
 
+    fn describe_large_packets(&self, who: &str) -> String {
+        let server = if self.detail.is_empty() { "another server" } else { &self.detail };
+        format!(
+            "Large packets from {who} to {server} are lost, although small ones arrive, so their connections stall. \
+             Check the MTU of the network between them, and that firewalls admit ICMP."
+        )
+    }
+
+    fn describe_clock(&self, who: &str) -> String {
+        let error = self.detail.parse().map_or_else(|_| "far from".to_owned(), describe_lead);
+        format!(
+            "The clock of {who} is {error} the rest of the datacenter, so tokens and certificates can expire at the \
+             wrong time. Check the time synchronization (NTP) there."
+        )
+    }
+
     fn describe_quota(&self) -> String {
         let quota = self.detail.parse().map_or_else(|_| "quota".to_owned(), |it| format!("quota of {}", ByteSize(it)));
         let problem = match (self.kind, self.level) {
@@ -339,6 +402,16 @@ impl Condition {
             "The stored data {problem}. Run `lictor operator storage` to see what to delete, or give the servers more \
              memory."
         )
+    }
+}
+
+/// Describes a clock's lead in coarse units, so that agents with a similar error share one warning.
+fn describe_lead(seconds: i64) -> String {
+    let direction = if seconds < 0 { "behind" } else { "ahead of" };
+    let size = seconds.unsigned_abs();
+    match [(86_400, "days"), (3600, "hours"), (60, "minutes")].into_iter().find(|(unit, _)| size >= unit * 3 / 2) {
+        Some((unit, name)) => format!("{} {name} {direction}", (size + unit / 2) / unit),
+        None => format!("a minute {direction}"),
     }
 }
 

@@ -114,7 +114,7 @@ impl Storage {
     /// Returns by how much the log's files may grow, or `None` unless a snapshot in progress needs the other space.
     fn spare_bytes(&self) -> Option<u64> {
         let written = self.snapshots.own_bytes()?;
-        self.space.spare_bytes(self.used_bytes(), written)
+        self.space.spare_bytes(self.used_bytes(), written, self.snapshots.superseded_bytes(&self.writer))
     }
 
     /// Adapts the files to the free space. Returns whether a snapshot is due to free some of it.

@@ -12,6 +12,9 @@ use crate::raft::{Entry, HardState, Position};
 /// The directory that holds the segments, relative to the data directory.
 pub const DIRECTORY: &str = "raft";
 
+/// The file name of a segment that is being written as a whole, because the log's files were lost.
+pub const UNFINISHED: &str = "raft/wal.new";
+
 /// The number of a log's first segment.
 pub(super) const FIRST_SEGMENT: u64 = 1;
 
@@ -51,6 +54,11 @@ pub fn segment_name(number: u64) -> FileName {
 pub fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?;
     (digits.len() == DIGITS && digits.bytes().all(|b| b.is_ascii_digit())).then(|| digits.parse().ok()).flatten()
+}
+
+/// Returns whether `bytes` begins with a valid header of the segment `number`.
+pub(crate) fn is_header_of(number: u64, bytes: &[u8]) -> bool {
+    matches!(SegmentHeader::read(bytes), Slot::Good(header) if header.number == number)
 }
 
 /// The result of reading a header.

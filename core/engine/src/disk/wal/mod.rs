@@ -36,8 +36,8 @@
 //! a log may start with any segment. The first remaining frame then provides the hard state, the base, and the end of
 //! the removed part. If later entries overwrite some of the removed entries, the log starts with those later entries.
 //!
-//! A snapshot must cover everything before the log's first entry. Without a snapshot, the log must start with segment 1
-//! at index 1 and contain no base. With a snapshot, there are three cases:
+//! A snapshot must cover everything before the log's first entry. Without a snapshot, the log must contain no base, and
+//! no entry may precede its first segment. With a snapshot, there are three cases:
 //!
 //! - The log contains the snapshot's last entry, or starts directly after that entry in the same or a later term. The
 //!   entries after the snapshot are kept. (The leader of such a term had every entry that was committed in the
@@ -95,7 +95,8 @@ mod window;
 mod writer;
 
 pub use corrupt::{Corrupt, Problem};
-pub use format::{DIRECTORY, segment_name, segment_number};
+pub(crate) use format::is_header_of;
+pub use format::{DIRECTORY, UNFINISHED, segment_name, segment_number};
 pub use preallocation::Options;
 pub use recovery::Recovery;
 pub use writer::Writer;
@@ -233,6 +234,10 @@ impl Segment {
     fn name(&self) -> crate::disk::file::FileName {
         segment_name(self.number)
     }
+
+    const fn into_old(self) -> OldSegment {
+        OldSegment { number: self.number, last_index: self.last_index, bytes: self.reserved }
+    }
 }
 
 /// A full log segment. It can be removed once both of these conditions hold:
@@ -245,4 +250,6 @@ pub struct OldSegment {
     pub number: u64,
     /// The highest entry index in the segment, or 0 if it has no entries.
     pub last_index: Index,
+    /// The size of the file.
+    pub bytes: u64,
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::format::{self, FrameHeader, HEADER_BYTES, SegmentHeader, Slot};
 use super::replay::{Fit, Replay};
 use super::window::Window;
-use super::{Corrupt, LogEnd, LogState, OldSegment, Problem, Recovered, Segment};
+use super::{Corrupt, LogEnd, LogState, Problem, Recovered, Segment};
 use crate::disk::file::{FileName, FileOp};
 use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
@@ -35,6 +35,8 @@ pub struct Recovery {
     end: LogEnd,
     /// The number of the first segment that was read, or 0 if none has been read.
     first_read: u64,
+    /// Whether the first segment that was read says that no entry precedes it.
+    begins_empty: bool,
     /// The number of the last segment that was read.
     last_read: u64,
     /// The newest protocol version that the commands in the last segment may require.
@@ -267,6 +269,8 @@ impl Recovery {
             return Err(corrupt(name, offset, Problem::Record(header.seq)));
         }
 
+        self.begins_empty |= is_beginning && preface.end == Some(Position::START);
+
         for entry in &mut entries {
             if entry.index <= self.covered {
                 entry.payload = Payload::Noop;
@@ -295,7 +299,7 @@ impl Recovery {
         if end.current.number != number {
             let next = Segment::new(number, header.seq, 0);
             let full = std::mem::replace(&mut end.current, next);
-            end.old.push(OldSegment { number: full.number, last_index: full.last_index });
+            end.old.push(full.into_old());
         }
         end.last_seq = header.seq;
         end.current.protocol = self.protocol;
@@ -382,7 +386,7 @@ impl Recovery {
     /// Drops the entries that the snapshot covers. Returns whether the snapshot replaced the whole log.
     fn apply_snapshot(&mut self, snapshot: Option<Position>) -> Result<bool, Corrupt> {
         let Some(snapshot) = snapshot else {
-            if self.first_read > format::FIRST_SEGMENT && self.replay.base == Position::START {
+            if self.first_read > format::FIRST_SEGMENT && !self.begins_empty && self.replay.base == Position::START {
                 let (name, before) = (format::segment_name(self.first_read), self.first_read - 1);
                 return Err(corrupt(&name, 0, Problem::Missing(format::segment_name(before))));
             }

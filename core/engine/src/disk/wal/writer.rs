@@ -1,5 +1,7 @@
 //! Writes Raft's hard state and entries to the log's segments, and reserves disk space for them.
 
+mod restart;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -31,6 +33,8 @@ const BLOCK_BYTES: u64 = 4096;
 #[derive(Debug)]
 pub struct Writer {
     options: Options,
+    /// The size up to which segments are reserved. It is below `options.segment_bytes` on a small disk.
+    segment_limit: u64,
     last_seq: WriteSeq,
     /// The highest write known to be durable.
     stable: WriteSeq,
@@ -43,6 +47,8 @@ pub struct Writer {
     /// Whether the next write must record the position of the snapshot that has replaced the log.
     needs_base: bool,
     policy: PreallocationPolicy,
+    /// The number of the last segment that was written as a whole and is durable, or 0.
+    restarted: u64,
     /// The outstanding reservation request.
     pending: Option<PendingReservation>,
     /// The recent sizes of the log on disk, oldest first. A size is recorded whenever a write grows the last file or
@@ -58,6 +64,8 @@ pub struct Writer {
 struct PendingReservation {
     file: FileName,
     size: u64,
+    /// The number of bytes by which the file grows.
+    growth: u64,
     /// Whether the reservation asks for all the space that the writer wanted. This is `false` if the reservation was
     /// capped at the segment size.
     whole: bool,
@@ -83,6 +91,7 @@ impl Writer {
         let protocol = current.protocol;
         let found = Extent { segment, bytes: reserved.max(used), seq: last_seq };
         Self {
+            segment_limit: options.segment_bytes,
             options,
             last_seq,
             stable,
@@ -92,6 +101,7 @@ impl Writer {
             state,
             needs_base,
             policy,
+            restarted: 0,
             pending: None,
             extents: (used > 0).then_some(found).into_iter().collect(),
             last_extent: Extent::default(),
@@ -115,6 +125,17 @@ impl Writer {
     #[must_use]
     pub fn old_segments(&self) -> &[OldSegment] {
         &self.old
+    }
+
+    /// Returns the total size of the segments, including reserved space.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.old.iter().map(|segment| segment.bytes).sum::<u64>() + self.current.reserved + self.next_reserved
+    }
+
+    /// Limits the size of segments, down to four times the first quantum. Space that is already reserved is still used.
+    pub(crate) fn limit_segments(&mut self, bytes: u64) {
+        self.segment_limit = bytes.max(4 * self.options.first_quantum).min(self.options.segment_bytes);
+        self.policy.resize(&self.options, self.segment_limit);
     }
 
     /// Records that all writes up to `stable` are durable.
@@ -245,22 +266,37 @@ impl Writer {
     /// therefore return more removals.
     #[must_use]
     pub fn discard(&mut self, up_to: Index) -> Vec<FileOp> {
+        let count = self.obsolete(up_to).count();
+        self.old.drain(..count).map(|segment| FileOp::Remove { file: format::segment_name(segment.number) }).collect()
+    }
+
+    /// Returns the space that [`discard`](Self::discard) would free.
+    pub(crate) fn obsolete_bytes(&self, up_to: Index) -> u64 {
+        self.obsolete(up_to).map(|segment| segment.bytes).sum()
+    }
+
+    fn obsolete(&self, up_to: Index) -> impl Iterator<Item = &OldSegment> {
         let is_next_durable = self.current.used > 0 && self.stable >= self.current.first_seq;
         let removable = self.old.len() - usize::from(!is_next_durable && !self.old.is_empty());
-        let count = self.old[..removable].iter().take_while(|segment| segment.last_index <= up_to).count();
-        self.old.drain(..count).map(|segment| FileOp::Remove { file: format::segment_name(segment.number) }).collect()
+        self.old[..removable].iter().take_while(move |segment| segment.last_index <= up_to)
+    }
+
+    /// Returns the size at which the current segment is full. It stays fixed once the next segment has space.
+    fn capacity(&self) -> u64 {
+        let reserved = self.current.reserved.min(self.options.segment_bytes);
+        if self.next_reserved > 0 { reserved } else { reserved.max(self.segment_limit) }
     }
 
     /// Starts a new segment if the frame does not fit into the current one.
     fn maybe_roll(&mut self, frame_bytes: u64) {
-        let fits = self.current.used + frame_bytes <= self.options.segment_bytes;
+        let fits = self.current.used + frame_bytes <= self.capacity();
         if fits || !self.may_have_next() {
             return;
         }
         let next = Segment::new(self.current.number + 1, self.last_seq, self.next_reserved);
         let full = std::mem::replace(&mut self.current, next);
         self.next_reserved = 0;
-        self.old.push(OldSegment { number: full.number, last_index: full.last_index });
+        self.old.push(full.into_old());
     }
 
     /// Returns whether the next segment's file may be created. The current segment must first contain a durable write.
@@ -297,7 +333,8 @@ impl Writer {
         self.next_reserved.min(self.options.segment_bytes).saturating_sub(HEADER_BYTES as u64)
     }
 
-    fn ahead(&self) -> u64 {
+    /// Returns the space that is reserved but not used yet.
+    pub(crate) fn ahead(&self) -> u64 {
         self.ahead_in_current() + self.ahead_in_next()
     }
 
@@ -319,15 +356,25 @@ impl Writer {
             (self.current.name(), self.current.reserved, self.current.used + wanted)
         };
         let size = size.next_multiple_of(BLOCK_BYTES);
-        let whole = in_next || size <= self.options.segment_bytes;
-        let size = size.min(self.options.segment_bytes);
+        let whole = in_next || size <= self.segment_limit;
+        let size = size.min(self.segment_limit);
         if size <= reserved {
             // Both segments are already reserved as far as needed, and a third is never reserved.
             self.policy.granted(now, true);
             return None;
         }
-        self.pending = Some(PendingReservation { file: file.clone(), size, whole });
+        self.pending = Some(PendingReservation { file: file.clone(), size, growth: size - reserved, whole });
         Some((file, size))
+    }
+
+    /// Returns the space that the outstanding reservation would take.
+    pub(crate) fn requested_bytes(&self) -> u64 {
+        self.pending.as_ref().map_or(0, |pending| pending.growth)
+    }
+
+    /// Repeats a refused reservation without the usual pause, because files have been removed.
+    pub(crate) fn retry_reservation(&mut self, now: Instant) {
+        self.policy.retry_now(now);
     }
 
     /// Handles the result of a request from [`poll_reserve`](Self::poll_reserve). A result that does not match the
@@ -362,7 +409,7 @@ impl Writer {
     }
 
     fn is_current_reserved(&self) -> bool {
-        self.current.reserved >= self.options.segment_bytes
+        self.current.reserved >= self.capacity()
     }
 }
 
@@ -477,7 +524,23 @@ mod tests {
             assert!(end <= 4 * MIB && end <= files[file], "write {n} ends at {end} of {file}: {files:?}");
         }
         assert_eq!(writer.old_segments().len(), 4);
-        assert_eq!(writer.old_segments()[1], OldSegment { number: 2, last_index: Index(26) });
+        assert_eq!(writer.old_segments()[1], OldSegment { number: 2, last_index: Index(26), bytes: 4 * MIB });
+    }
+
+    #[test]
+    fn changing_limit_keeps_writes_within_reserved_space() {
+        let mut writer = writer();
+        let mut files = std::collections::BTreeMap::new();
+        for n in 1..400 {
+            writer.limit_segments([4 * MIB, u64::MAX, 0, 8 * MIB][n as usize / 7 % 4]);
+            writer.handle_persisted(WriteSeq(n - 1));
+            answer(&mut writer, Instant::ZERO, |file, size| files.insert(file.to_owned(), size) < Some(size));
+            let write = writer.write(WriteSeq(n - 1), None, None, &entries(n, 1, 100 << 10));
+            let [FileOp::Write { file, offset, bytes }] = &write.ops[..] else { panic!("one operation") };
+            assert!(offset + bytes.len() as u64 <= files[file], "write {n} exceeds {file}: {files:?}");
+            assert_eq!(writer.disk_bytes(), files.values().sum::<u64>());
+        }
+        assert!(writer.old_segments().len() > 1);
     }
 
     #[test]

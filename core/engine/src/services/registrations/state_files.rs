@@ -13,6 +13,9 @@
 //! the best one that a later power loss can bring back.
 //!
 //! Only one small batch of states is in flight at a time, so a registration overtakes all other states.
+//!
+//! A state that finds the disk full is written again. One such state is tried each second, and the others follow once
+//! that write succeeds.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -20,6 +23,7 @@ use std::ops::Bound;
 use super::definition::StatusSource;
 use super::persisted::{EXPIRED, PersistedState, STATES, StateFileChange, delete, erase_state, persist_state};
 use super::schedule::Due;
+use super::writer::RETRY_INTERVAL;
 use super::{Registrations, RegistrationsOutput};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::config;
@@ -69,6 +73,10 @@ pub(super) struct StateFiles {
     next_improvement: Instant,
     /// The ID after which the next unsynced batch continues, so that busy checks cannot starve the others.
     cursor: String,
+    /// The checks whose last write has found the disk full.
+    failed: BTreeSet<String>,
+    /// The failed check that was last retried to find out whether the disk has space.
+    probe: Option<String>,
 }
 
 #[derive(Debug)]
@@ -187,15 +195,57 @@ impl Registrations {
 
     /// Records that the latest batch of health check states is on disk, so that the next batch can be written.
     pub fn handle_states_persisted(&mut self) {
-        self.handle_states_written(JobOutcome::Done);
+        self.end_batch(JobOutcome::Done);
     }
 
     /// Ends the batch in flight. Returns the calls that must be answered with `outcome`.
-    pub(crate) fn handle_states_written(&mut self, outcome: JobOutcome) -> Vec<Ticket> {
+    pub(crate) fn handle_states_written(&mut self, now: Instant, outcome: JobOutcome) -> Vec<Ticket> {
+        let files = &mut self.state_files;
+        let ids = match &files.batch {
+            Some(Batch::Unsynced { ids, .. }) => ids.as_slice(),
+            Some(Batch::Synced { id, .. }) => std::slice::from_ref(id),
+            Some(Batch::Erasure { .. }) | None => &[],
+        };
+
+        if outcome == JobOutcome::Done {
+            for id in ids {
+                files.failed.remove(id);
+            }
+            if files.probe.take_if(|probe| ids.contains(probe)).is_some() {
+                self.retry_all_states();
+            }
+        } else {
+            files.failed.extend(ids.iter().cloned());
+            if !self.schedule.is_set(&Due::RetryState) {
+                self.schedule.set(Due::RetryState, now + RETRY_INTERVAL);
+            }
+        }
+        self.end_batch(outcome)
+    }
+
+    /// Retries one failed state, in rotation, because a smaller one may fit where a larger one does not.
+    pub(super) fn retry_state(&mut self, now: Instant) {
+        let files = &mut self.state_files;
+        let has_ttl = |id: &String| self.registry.check(id).is_some_and(|it| matches!(it.source, StatusSource::Ttl(_)));
+        files.failed.retain(has_ttl);
+
+        let next = files.failed.iter().find(|id| Some(*id) > files.probe.as_ref());
+        files.probe = next.or_else(|| files.failed.first()).cloned();
+        if let Some(id) = &files.probe {
+            self.unsaved_states.insert(id.clone());
+            self.schedule.set(Due::RetryState, now + RETRY_INTERVAL);
+        }
+    }
+
+    pub(super) fn retry_all_states(&mut self) {
+        self.unsaved_states.append(&mut self.state_files.failed);
+    }
+
+    fn end_batch(&mut self, outcome: JobOutcome) -> Vec<Ticket> {
         let files = &mut self.state_files;
         match (files.batch.take(), outcome) {
             (None, _) | (Some(Batch::Unsynced { .. }), JobOutcome::Done) => Vec::new(),
-            (Some(Batch::Unsynced { ids, .. }), JobOutcome::NoRoom) => {
+            (Some(Batch::Unsynced { ids, .. }), JobOutcome::NoRoom | JobOutcome::Vanished) => {
                 for id in ids {
                     files.forget(&id);
                 }
@@ -207,7 +257,7 @@ impl Registrations {
                 }
                 tickets
             }
-            (Some(Batch::Synced { id, tickets, .. }), JobOutcome::NoRoom) => {
+            (Some(Batch::Synced { id, tickets, .. }), JobOutcome::NoRoom | JobOutcome::Vanished) => {
                 files.forget(&id);
                 // A service must be able to report a full disk. An empty file needs no blocks, and restores as critical.
                 if !tickets.is_empty() {

@@ -59,6 +59,11 @@ pub fn position_of(name: &str) -> Option<Position> {
     Some(Position { index: Index(number(index)?), term: Term(number(term)?) })
 }
 
+/// Returns whether `bytes` can be the beginning of a snapshot.
+pub(crate) fn is_beginning(bytes: &[u8]) -> bool {
+    bytes.starts_with(&image::MAGIC)
+}
+
 /// The reason why a snapshot is unreadable. The message is meant for operators. The caller adds where the snapshot came
 /// from.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

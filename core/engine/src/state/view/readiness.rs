@@ -34,6 +34,9 @@ impl View {
                 _ => Ok(()),
             };
         }
+        if self.statistics.has_lost_files {
+            return Err(NotReady::LostFiles);
+        }
         // A replacement has taken over its predecessor's name or address.
         let is_predecessor = |id| {
             id != us

@@ -188,6 +188,11 @@ impl Snapshots {
         self.own.as_ref().map(OwnSnapshot::bytes)
     }
 
+    /// Returns the size of the files that the local snapshot in progress will supersede.
+    pub(super) fn superseded_bytes(&self, writer: &Writer) -> u64 {
+        self.own.as_ref().map_or(0, |own| self.on_disk.bytes() + writer.obsolete_bytes(own.position().index))
+    }
+
     /// Returns the size of all snapshots on disk, including the unfinished ones.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.on_disk.bytes() + self.own_bytes().unwrap_or(0) + self.receiver.as_ref().map_or(0, Receiver::bytes)

@@ -121,7 +121,7 @@ pub(super) struct OnDisk {
 }
 
 /// The number of snapshots to retain. If the newest snapshot is corrupt, the same state can be rebuilt from the
-/// previous snapshot and the log.
+/// previous snapshot and the log. A server that is short of disk space retains only the newest.
 const KEPT: usize = 2;
 
 impl OnDisk {
@@ -132,6 +132,11 @@ impl OnDisk {
     /// Returns the newest snapshot's position and its size in bytes.
     pub(super) fn newest(&self) -> Option<(Position, u64)> {
         self.files.first().copied()
+    }
+
+    /// Returns the position and size of each snapshot.
+    pub(super) fn files(&self) -> &[(Position, u64)] {
+        &self.files
     }
 
     /// Returns whether the snapshot at `position` is retained.
@@ -155,6 +160,18 @@ impl OnDisk {
         let gone = std::mem::replace(&mut self.files, vec![(position, bytes)]);
         self.log_from = position.index;
         removal(gone.into_iter().filter(|(at, _)| *at != position).collect())
+    }
+
+    /// Makes the log up to the newest snapshot obsolete. Returns the operations that remove the older snapshots.
+    pub(super) fn keep_only_newest(&mut self) -> Vec<FileOp> {
+        let Some((newest, _)) = self.newest() else { return Vec::new() };
+        self.log_from = self.log_from.max(newest.index);
+        removal(self.files.split_off(1))
+    }
+
+    /// Returns the total size of the snapshots.
+    pub(super) fn bytes(&self) -> u64 {
+        self.files.iter().map(|(_, bytes)| bytes).sum()
     }
 
     /// Returns the index up to which the log on disk is obsolete.

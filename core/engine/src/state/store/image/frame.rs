@@ -14,7 +14,7 @@ pub const MAX_PAYLOAD_BYTES: usize = (64 << 20) + (64 << 10);
 /// protocol's version number.
 const VERSION: u32 = 1;
 
-const MAGIC: [u8; 8] = *b"LICTORIM";
+pub(crate) const MAGIC: [u8; 8] = *b"LICTORIM";
 
 /// The fields of a header.
 #[derive(Clone, Copy, Debug)]

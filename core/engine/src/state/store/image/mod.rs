@@ -100,6 +100,7 @@ mod transcript;
 
 pub use decoder::Decoder;
 pub use encoder::Encoder;
+pub(crate) use frame::MAGIC;
 pub use frame::{HEADER_BYTES, MAX_PAYLOAD_BYTES};
 pub use scanner::Scanner;
 
