@@ -111,6 +111,16 @@ pub(crate) fn concurrent_checks() -> usize {
     (limit() / 8).max(1)
 }
 
+/// Returns the maximum number of outbound connections of one gossip pool. The LAN and WAN pools get equal parts.
+pub(crate) fn gossip_streams() -> usize {
+    Share::Gossip.size().div_ceil(2)
+}
+
+/// Returns how many of a pool's [connections](gossip_streams) joins may occupy.
+pub(crate) fn join_streams() -> usize {
+    gossip_streams() * 3 / 4
+}
+
 /// Returns how many descriptors this process may have open.
 fn limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX)

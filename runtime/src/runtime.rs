@@ -22,7 +22,7 @@ use crate::check_runner::CheckTls;
 use crate::child::{GRACE, KILL_TIMEOUT};
 use crate::clock::{self, Clock};
 use crate::data_dir::DataDir;
-use crate::descriptors::{Share, concurrent_checks};
+use crate::descriptors::{Share, concurrent_checks, join_streams};
 use crate::disk::{DiskLink, DiskThreads, Quota};
 use crate::driver::{Driver, stop};
 use crate::error::StartError;
@@ -174,6 +174,9 @@ impl Runtime {
         let clock = Clock::start();
         config.local.time_of_day = clock::time_of_day();
         config.local.probes = config.local.probes.min(concurrent_checks());
+        for options in config.wan.iter_mut().map(|wan| &mut wan.options).chain([&mut config.gossip.options]) {
+            options.max_join_streams = options.max_join_streams.min(join_streams());
+        }
         config.gossip.encryption.entropy = random_bytes();
         config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
         // Large messages are mostly writes, so an agent with room for fewer writes also queues fewer messages.

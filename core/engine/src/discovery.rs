@@ -22,7 +22,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// error.
 pub const MAX_OUTPUT_BYTES: usize = 256 << 10;
 
-/// The maximum number of addresses in a join request, and of those that are used from one command.
+/// The number of discovered addresses that are tried together. Further ones are tried only if none of these responds.
 pub const MAX_ADDRESSES: usize = 256;
 
 /// Returns the command of an `exec=` entry, or `None` for any other entry.

@@ -480,9 +480,23 @@ impl Error {
 
 /// Joins several errors into one message, in Consul's format.
 fn listed(errors: &[String]) -> String {
-    let mut text = format!("{} error(s) occurred:\n", errors.len());
-    errors.iter().for_each(|error| text.extend(["\n* ", error]));
-    text
+    format!("{} error(s) occurred:\n\n* {}", errors.len(), abridge_errors(errors, "\n* ", "\n"))
+}
+
+/// The maximum number of a join's errors in one message.
+const MAX_LISTED_ERRORS: usize = 5;
+
+/// Concatenates the errors of a join. A long list shows one error for each cause, and then `before_count` and the number
+/// of other errors. The one address that fails differently from the rest is usually the one that matters.
+pub(crate) fn abridge_errors(errors: &[String], separator: &str, before_count: &str) -> String {
+    if errors.len() <= MAX_LISTED_ERRORS {
+        return errors.join(separator);
+    }
+
+    let mut causes = std::collections::BTreeSet::new();
+    let distinct = errors.iter().map(String::as_str).filter(|error| causes.insert(error.rsplit(": ").next()));
+    let shown: Vec<_> = distinct.take(MAX_LISTED_ERRORS).collect();
+    format!("{}{before_count}and {} more", shown.join(separator), errors.len() - shown.len())
 }
 
 /// A filter of a user event.

@@ -155,6 +155,7 @@ impl Gossip {
     fn refuse_exchange(&mut self, state: &PushPull, sender: &Record, evidence: &Record) {
         let mut address = state.reply_to;
         if state.is_reply {
+            self.close_join_stream(state.seq);
             let Some(exchange) = self.exchanges.get(&state.seq) else { return };
             address = exchange.to;
             self.timers.clear(&Due::Exchange(state.seq));

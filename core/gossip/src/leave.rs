@@ -67,6 +67,7 @@ impl Gossip {
         self.timers = lictor_base::time::Deadlines::default();
         self.broadcasts = super::Broadcasts::default();
         self.exchanges.clear();
+        self.join_queue = super::JoinQueue::default();
     }
 
     /// Takes the next step of leaving if the current step's broadcast has finished.

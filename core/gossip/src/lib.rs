@@ -118,8 +118,10 @@
 //! | [`message`], [`packet`] | messages and their encoding |
 //! | [`encryption`], [`keyring`], [`key_query`] | packet encryption, keys and key rotation |
 //! | [`probe`], [`suspicion`], [`awareness`], `recheck` | failure detection |
+//! | `packet_size` | paths that lose large packets |
 //! | [`claims`], [`bounds`] | applying, forwarding and refuting claims, and the limits on their incarnations |
 //! | [`broadcast`], [`sync`] | dissemination and push/pull |
+//! | `join` | joins, and their share of the connections |
 //! | [`leave`], [`user_event`] | intents and user events |
 //! | `unseen` | saved members that have not been seen since a restart |
 //! | [`conflict`], [`ids`] | duplicate names and IDs |
@@ -142,6 +144,7 @@ pub mod coordinate;
 pub mod encryption;
 mod event;
 pub mod ids;
+mod join;
 pub mod key_query;
 mod key_request;
 pub mod keyring;
@@ -151,6 +154,7 @@ pub mod member;
 pub mod message;
 mod options;
 pub mod packet;
+mod packet_size;
 pub mod probe;
 mod recheck;
 pub mod suspicion;
@@ -177,6 +181,8 @@ use encryption::{Opened, Sealer};
 #[doc(inline)]
 pub use event::{Counters, Event, JoinError, KeyOutcome, Received, Transmit};
 use ids::IdHolders;
+use join::JoinQueue;
+pub use join::MAX_STREAM_LIFETIME;
 use key_query::KeyQuery;
 #[doc(inline)]
 pub use key_query::{KeyDecision, KeyTerms};
@@ -222,6 +228,8 @@ enum Due {
     PushPull,
     /// The timeout of a push/pull exchange.
     Exchange(u64),
+    /// The time at which a stream is free for a waiting join.
+    Joins,
     /// The next attempt to reach a failed member.
     Reconnect,
     /// A round of pings to all failed members.
@@ -286,9 +294,11 @@ pub struct Gossip {
     probe: Option<Probe>,
     relays: BTreeMap<u64, Relay>,
     rechecks: recheck::Rechecks,
+    size_tests: packet_size::SizeTests,
     /// The sequence number of the most recent probe, relayed ping or exchange.
     seq: u64,
     exchanges: BTreeMap<u64, Exchange>,
+    join_queue: JoinQueue,
     broadcasts: Broadcasts,
     next_gossip: Instant,
     /// Whether received claims are merged without being rebroadcast. This is set while a member without peers merges
@@ -377,7 +387,9 @@ impl Gossip {
             probe: None,
             relays: BTreeMap::new(),
             rechecks: recheck::Rechecks::default(),
+            size_tests: packet_size::SizeTests::default(),
             exchanges: BTreeMap::new(),
+            join_queue: JoinQueue::default(),
             broadcasts: Broadcasts::default(),
             next_gossip: now,
             suppress_rebroadcast: false,
@@ -574,6 +586,7 @@ impl Gossip {
                 Due::Gossip => self.gossip(),
                 Due::PushPull => self.sync(),
                 Due::Exchange(seq) => self.exchange_failed(seq, JoinError::Silent),
+                Due::Joins => self.begin_waiting_joins(),
                 Due::Reconnect => self.reconnect(),
                 Due::Recheck(round) => self.run_recheck_round(round),
                 Due::Reap => self.reap(),

@@ -71,6 +71,9 @@ pub struct Options {
     /// If a packet exceeds the limit, the local member requests the full state from a live member. The reply has a
     /// higher limit: it may double the size of the pool.
     pub max_newcomers: usize,
+    /// The maximum number of streams that joins occupy at a time. Further addresses wait. The value should be below the
+    /// driver's limit on connections, because probes and exchanges need streams too.
+    pub max_join_streams: usize,
 }
 
 impl Default for Options {
@@ -102,6 +105,7 @@ impl Default for Options {
             user_event_bytes: 512,
             max_members: super::packet::MAX_RECORDS,
             max_newcomers: super::packet::MAX_RECORDS,
+            max_join_streams: 48,
         }
     }
 }

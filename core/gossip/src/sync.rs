@@ -30,7 +30,7 @@ const MAX_EXCHANGES: usize = 8;
 #[derive(Clone, Debug)]
 pub(super) struct Exchange {
     pub(super) to: SocketAddr,
-    is_join: bool,
+    pub(super) is_join: bool,
     /// The local incarnation when the request was sent.
     incarnation: Incarnation,
 }
@@ -66,33 +66,6 @@ impl Newcomers {
 }
 
 impl Gossip {
-    /// Joins the pool through the members at `addresses`, skipping the local address. Each attempt results in
-    /// [`Event::JoinSucceeded`] or [`Event::JoinFailed`].
-    pub fn join(&mut self, now: Instant, addresses: impl IntoIterator<Item = SocketAddr>) {
-        self.now = now;
-        let own = self.address();
-        for address in addresses {
-            let under_way = self.exchanges.values().any(|exchange| exchange.is_join && exchange.to == address);
-            if self.phase == Phase::Active && address != own && !under_way {
-                // Events fired before the join must not be delivered. Only the reply reveals which events those are.
-                self.awaits_events |= self.live == 1 && !self.restored;
-                self.begin_exchange(address, true);
-            }
-        }
-    }
-
-    /// Joins like [`join`](Self::join), but repeats the request of an attempt that still awaits its reply. Call this when
-    /// `address` has become reachable, because the earlier request or its reply may be lost.
-    pub fn repeat_join(&mut self, now: Instant, address: SocketAddr) {
-        self.now = now;
-        let pending = self.exchanges.iter().find(|(_, exchange)| exchange.is_join && exchange.to == address);
-        let Some((&seq, _)) = pending else { return self.join(now, [address]) };
-        if self.phase == Phase::Active {
-            let state = self.full_state(seq, false);
-            self.send_stream(address, &[state]);
-        }
-    }
-
     /// Handles the driver's report that it could not open a stream to `address`.
     pub fn handle_unreachable(&mut self, now: Instant, address: SocketAddr, reason: &str) {
         self.now = now;
@@ -102,6 +75,7 @@ impl Gossip {
             self.timers.clear(&Due::Exchange(seq));
             self.exchange_failed(seq, JoinError::Unreachable(reason.to_owned()));
         }
+        self.close_failed_join_stream(address);
         self.rival_unreachable(address);
     }
 
@@ -151,12 +125,15 @@ impl Gossip {
         self.begin_exchange(to, false);
     }
 
-    fn begin_exchange(&mut self, to: SocketAddr, is_join: bool) {
+    pub(super) fn begin_exchange(&mut self, to: SocketAddr, is_join: bool) {
         let seq = self.exchange_seq();
         self.exchanges.insert(seq, Exchange { to, is_join, incarnation: self.members[&self.name].incarnation });
         if self.allowlist.rejects(self.now, to) {
             let reason = self.allowlist.admission.outside_reason.to_owned();
             return self.exchange_failed(seq, JoinError::Unreachable(reason));
+        }
+        if is_join {
+            self.join_queue.open_stream(self.now, seq, to);
         }
         self.timers.set(Due::Exchange(seq), self.now + self.options.push_pull_timeout);
         let state = self.full_state(seq, false);
@@ -182,7 +159,7 @@ impl Gossip {
         }
     }
 
-    fn full_state(&self, seq: u64, is_reply: bool) -> Message {
+    pub(super) fn full_state(&self, seq: u64, is_reply: bool) -> Message {
         let members = self.members.values().map(|member| self.record(member)).collect();
         self.push_pull(seq, is_reply, members, self.events.recent(EVENT_BYTES))
     }
@@ -204,6 +181,7 @@ impl Gossip {
     pub(super) fn handle_push_pull(&mut self, state: &PushPull) {
         let mut joined = None;
         if state.is_reply {
+            self.close_join_stream(state.seq);
             let Some(exchange) = self.exchanges.remove(&state.seq) else {
                 self.counters.unexpected += 1;
                 return;

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lictor_core::gossip::Received;
+use lictor_core::gossip::{MAX_STREAM_LIFETIME, Received};
 use lictor_core::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::descriptors::Share;
+use crate::descriptors::gossip_streams;
 use crate::error::describe;
 use crate::gossip::Pool;
 use crate::source::Source;
@@ -25,22 +25,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for sending a message once the connection is established.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
+const _: () = assert!(CONNECT_TIMEOUT.as_secs() + DELIVERY_TIMEOUT.as_secs() < MAX_STREAM_LIFETIME.as_secs());
+
 /// Sends gossip messages over TCP.
 #[derive(Debug)]
 pub(crate) struct Streams {
     tasks: TaskTracker,
     pool: Pool,
     source: Source,
-    /// The maximum number of concurrent connections. A member normally needs only a few: one to join and one for a full
-    /// state exchange.
+    /// The maximum number of concurrent connections. Except for joins, a member normally needs only a few.
     limit: usize,
     free: Arc<Semaphore>,
 }
 
 impl Streams {
     pub(crate) fn new(tasks: TaskTracker, pool: Pool, source: Source) -> Self {
-        // The LAN and WAN pools each get half of the file descriptors reserved for gossip.
-        let limit = Share::Gossip.size().div_ceil(2);
+        let limit = gossip_streams();
         Self { tasks, pool, source, limit, free: Arc::new(Semaphore::new(limit)) }
     }
 
@@ -54,11 +54,13 @@ impl Streams {
         let source = self.source;
         let frame = wire::gossip_frame(bytes);
         self.tasks.spawn(async move {
-            if let Err(reason) = deliver(source, to, &frame).await {
+            let delivered = deliver(source, to, &frame).await;
+            // The agent may answer the report with another message.
+            drop(slot);
+            if let Err(reason) = delivered {
                 tracing::debug!("cannot deliver a gossip message to {to}: {reason}");
                 tasks.send(pool.input(Received::Unreachable { to, reason }));
             }
-            drop(slot);
         });
     }
 

@@ -6,6 +6,7 @@ mod claims;
 mod conflicts;
 mod coordinates;
 mod exchanges;
+mod joins;
 mod key_races;
 mod keys;
 mod probes;
@@ -18,6 +19,7 @@ tests! {
     conflicts: vote * 16, duplicate_id * 6;
     coordinates: updates * 3, directions;
     exchanges: join * 4, intervals * 3, newcomers * 3, profiles;
+    joins: long_list * 2;
     key_races: overlaps * 3, slow_disk, interruptions * 3;
     keys: keyring * 2, operation * 12;
     probes: schedule * 4, answers * 4, suspicion * 6;

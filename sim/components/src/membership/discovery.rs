@@ -2,7 +2,7 @@
 //! output, the retry backoff, and the notices for operators.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use lictor_core::api::{Error, agent};
@@ -106,10 +106,8 @@ impl Attempt {
             _ => {
                 let mut words: Vec<String> = (0..=rng.below(3)).map(|_| self.draw_word(rng, wan)).collect();
                 if rng.one_in(10) {
-                    // Only the first 256 addresses count.
                     self.own += 256 - words.len();
                     words.resize(256, ip(US).to_string());
-                    words.push(ip(99).to_string());
                 }
                 return Some(Ok(words.join(*rng.pick(&[" ", ",", "\r\n", ",\t"])).into()));
             }
@@ -129,17 +127,19 @@ impl Attempt {
         self.errors
             .extend(numbers.is_empty().then(|| format!("Failed to resolve {HOST}: lookup {HOST}: no such host")));
         self.own += usize::from(numbers.contains(&US));
-        self.contacted.extend(numbers.clone().take(32).filter(|it| *it != US).map(|it| address(it, wan)));
+        self.contacted.extend(numbers.clone().filter(|it| *it != US).map(|it| address(it, wan)));
         Some(Input::Resolved { name: HOST.to_owned(), addresses: numbers.map(ip).collect() })
     }
 }
 
-/// Sorts the parts of a failure, because their order is not specified.
+/// Sorts the parts of a failure, because their order is not specified. Reduces a long list to its length.
 fn sorted(mut event: PoolEvent) -> PoolEvent {
     if let PoolEvent::RetryFailed { reason, .. } | PoolEvent::GaveUp { reason, .. } = &mut event {
         let mut parts: Vec<&str> = reason.split("; ").collect();
+        let omitted = parts.last().and_then(|last| last.strip_prefix("and ")?.strip_suffix(" more")?.parse().ok());
+        let count = omitted.map_or(parts.len(), |omitted: usize| parts.len() - 1 + omitted);
         parts.sort_unstable();
-        *reason = parts.join("; ");
+        *reason = if count > 5 { format!("{count} errors") } else { parts.join("; ") };
     }
     event
 }
@@ -228,6 +228,52 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
     let errors = vec![COMMAND_REFUSED.to_owned(), COMMAND_REFUSED.replace("exec=", "provider=")];
     let refusal = Some(Err(Error::JoinFailed(errors)));
     same!(RULE, cluster.try_call(US, request), refusal, "the reply to a join with a command");
+    Ok(())
+}
+
+/// Checks an attempt with hundreds of addresses, which come from the setting, a host name or a command.
+pub(super) fn long_lists(rng: &mut Rng) -> CheckOutcome {
+    let wan = rng.one_in(2);
+    let port = address(US, wan).port();
+    let ips: Vec<IpAddr> = (0..rng.between(257, 600)).map(|n| Ipv4Addr::from(0x0a09_0001 + n as u32).into()).collect();
+    let texts: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
+    let (join, result) = match rng.below(3) {
+        0 => (texts, None),
+        1 => (vec![HOST.to_owned()], Some(Input::Resolved { name: HOST.to_owned(), addresses: ips.clone() })),
+        _ => {
+            let output = Ok(texts.join(" ").into());
+            (vec!["exec=list".to_owned()], Some(Input::Discovered { command: "list".to_owned(), output }))
+        }
+    };
+    let mut config = peers::wan_server(US, "dc1");
+    match &mut config.wan {
+        Some(pool) if wan => pool.retry = Retry { join, interval: secs(30), max: 0 },
+        _ => config.gossip.retry_join = join,
+    }
+    let mut cluster = Cluster::single(&config, rng);
+    if let Some(input) = result {
+        cluster.feed(US, input);
+    }
+
+    let mut contacted = BTreeSet::new();
+    for _ in 0..ips.len() {
+        let joins = cluster.take_joins();
+        if joins.is_empty() {
+            break;
+        }
+        same!(RULE, joins.len().max(48), 48, "the most concurrent attempts");
+        for (to, seq) in joins {
+            contacted.insert(to);
+            cluster.end_join(wan, (to, seq), false);
+        }
+        cluster.run(millis(1));
+    }
+    let expected: BTreeSet<_> = ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
+    same!(RULE, contacted, expected, "the contacted addresses");
+
+    let reason = format!("Failed to join 10.9.0.1: dial tcp 10.9.0.1:{port}: refused; and {} more", ips.len() - 1);
+    let failure = PoolEvent::RetryFailed { attempt: 1, reason, again_in: secs(1) };
+    same!(RULE, cluster.take_pool_events(wan), vec![failure], "the notice of the attempt");
     Ok(())
 }
 

@@ -27,7 +27,7 @@ tests! {
     clocks: persistence;
     datacenter_id: founder, leader * 3, follower;
     datacenters: names * 4, order;
-    discovery: messages * 20, retries * 4, completeness * 2, backoff * 2;
+    discovery: messages * 20, retries * 4, long_lists, completeness * 2, backoff * 2;
     followers: problems * 2, blocked_leader, versions, dead_voter * 2, outdated_pool;
     keyrings: files * 2, single_server, datacenters * 2, missing_members;
     leader_timers: coordinates, stalled_restore, tombstones, sessions, expiring_keys,

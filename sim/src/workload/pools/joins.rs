@@ -12,8 +12,8 @@ use crate::kernel::remote::outer_ip;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{OpenCall, World};
 
-/// Maximum number of addresses in one request.
-const MAX_ADDRESSES: usize = 256;
+/// The number of addresses in a long request.
+const MANY_ADDRESSES: usize = 256;
 /// Maximum number of concurrent joins per agent and pool.
 pub(super) const MAX_JOINS: usize = 64;
 /// A host number that no plan of this workload uses.
@@ -91,7 +91,7 @@ impl Join {
         let share = rng.between(2, 6);
         targets.retain(|_| rng.one_in(share));
         if rng.one_in(15) {
-            let count = MAX_ADDRESSES + rng.below(2) as usize;
+            let count = MANY_ADDRESSES + rng.below(2) as usize;
             targets.resize(count, ("not a name".to_owned(), Target::Unresolvable));
         }
         Self { wan, targets }
@@ -114,9 +114,6 @@ impl Join {
         }
         if self.wan && config.wan.is_none() {
             return matches!(reply, Err(Error::NoWan));
-        }
-        if self.targets.len() > MAX_ADDRESSES {
-            return matches!(reply, Err(Error::Busy { what: Busy::Joins, limit }) if *limit == MAX_ADDRESSES as u64);
         }
         // A join shares an unfinished attempt for the same address, which may have begun during a fault.
         let options = config.wan.as_ref().filter(|_| self.wan).map_or(&config.gossip.options, |wan| &wan.options);

@@ -12,7 +12,7 @@ use crate::agent::context::Context;
 use crate::api::{Error, Response};
 use crate::config::{Config, Retry};
 use crate::discovery::{self, MAX_ADDRESSES};
-use crate::error::Busy;
+use crate::error::{Busy, abridge_errors};
 use crate::gossip::{Gossip, JoinError, Status};
 use crate::id::Ticket;
 use crate::io::{Notice, Output, PoolEvent};
@@ -21,8 +21,6 @@ use crate::time::{Deadlines, Duration, Instant};
 
 /// The maximum number of client-requested joins that can run concurrently.
 const MAX_JOINS: usize = 64;
-/// The maximum number of addresses that are tried for one host name.
-const MAX_PER_HOST: usize = 32;
 /// The timeout for resolving a host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The fallback timeout for a discovery command. The driver enforces a shorter timeout, so this one matters only if the
@@ -34,9 +32,9 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join and retry_join_wan";
 /// The error message for a cloud entry that does not come from the configuration.
 const PROVIDER_REFUSED: &str = "provider= is allowed only in the settings retry_join and retry_join_wan";
-/// The timeout of an API call that requests a join. It is only a safeguard, because a join always succeeds or fails
-/// before this timeout.
-const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval at which a client's join verifies that gossip still works on it. Gossip drops its joins when the agent
+/// leaves the pool.
+const ABANDON_INTERVAL: Duration = Duration::from_secs(120);
 
 /// One of the two gossip pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +115,8 @@ enum Due {
     Resolve(JoinId),
     /// Time out the pending discovery commands of a join.
     Discover(JoinId),
+    /// End a client's join if gossip has dropped it.
+    Abandon(JoinId),
 }
 
 /// The initiator of a join.
@@ -146,6 +146,9 @@ struct Join {
     purpose: Purpose,
     /// The discovery commands that are still running.
     commands: BTreeSet<String>,
+    /// The discovered addresses that are tried only if no earlier one responds. Otherwise, every agent of a large fleet
+    /// would contact every other.
+    spare: Vec<String>,
     hosts: Vec<Host>,
     awaited: BTreeSet<SocketAddr>,
     /// The awaited addresses that were given without a port. If one fails, the advertised port is tried next.
@@ -160,6 +163,26 @@ struct Join {
 }
 
 impl Join {
+    const fn new(purpose: Purpose, commands: BTreeSet<String>) -> Self {
+        Self {
+            purpose,
+            commands,
+            spare: Vec::new(),
+            hosts: Vec::new(),
+            awaited: BTreeSet::new(),
+            portless: BTreeSet::new(),
+            joined: 0,
+            own: 0,
+            errors: Vec::new(),
+            command_errors: Vec::new(),
+        }
+    }
+
+    /// Returns whether a command, a lookup or an address has no result yet.
+    fn is_waiting(&self) -> bool {
+        !self.awaited.is_empty() || !self.hosts.is_empty() || !self.commands.is_empty()
+    }
+
     /// Adds the address of an agent, and returns it if it must be contacted. `own` is this agent's advertised address.
     fn add(&mut self, address: SocketAddr, own: SocketAddr) -> Option<SocketAddr> {
         if address == own {
@@ -271,6 +294,7 @@ impl Joins {
                 Due::Retry => self.retry(context, is_served),
                 Due::Resolve(id) => self.give_up_resolving(context, id),
                 Due::Discover(id) => self.give_up_discovering(context, id),
+                Due::Abandon(id) => self.maybe_abandon(context, id),
             }
         }
     }
@@ -311,12 +335,26 @@ impl Joins {
 
     /// Starts a join that a client has requested.
     pub(super) fn serve(&mut self, context: &mut JoinContext<'_>, ticket: Ticket, addresses: &[String]) -> Served {
-        if self.open.len() >= MAX_JOINS || addresses.len() > MAX_ADDRESSES {
-            let limit = if addresses.len() > MAX_ADDRESSES { MAX_ADDRESSES } else { MAX_JOINS };
-            return Served::Now(Err(Error::Busy { what: Busy::Joins, limit: limit as u64 }));
+        if self.open.len() >= MAX_JOINS {
+            return Served::Now(Err(Error::Busy { what: Busy::Joins, limit: MAX_JOINS as u64 }));
         }
         self.begin(context, Purpose::Call(ticket), addresses);
-        Served::Later(Some(context.cx.now + CALL_TIMEOUT))
+        // The duration grows with the number of addresses, and each of them has its own timeout.
+        Served::Later(None)
+    }
+
+    /// Fails the remaining addresses of a join if gossip has dropped them.
+    fn maybe_abandon(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
+        let Some(join) = self.open.get_mut(&id) else { return };
+        if context.gossip.is_joining() {
+            self.timers.set(Due::Abandon(id), context.cx.now + ABANDON_INTERVAL);
+            return;
+        }
+
+        let dropped = std::mem::take(&mut join.awaited);
+        let error = |address: &SocketAddr| format!("Failed to join {}: this agent has left the pool", address.ip());
+        join.errors.extend(dropped.iter().map(error));
+        self.maybe_end(context, id);
     }
 
     fn begin(&mut self, context: &mut JoinContext<'_>, purpose: Purpose, entries: &[String]) {
@@ -334,9 +372,10 @@ impl Joins {
             self.timers.set(Due::Discover(id), context.cx.now + DISCOVER_TIMEOUT);
             context.cx.output(Output::Discover { command: command.clone() });
         }
-        let (hosts, awaited, portless, errors, command_errors) = Default::default();
-        let join = Join { purpose, commands, hosts, awaited, portless, joined: 0, own: 0, errors, command_errors };
-        self.open.insert(id, join);
+        if purpose != Purpose::Retry {
+            self.timers.set(Due::Abandon(id), context.cx.now + ABANDON_INTERVAL);
+        }
+        self.open.insert(id, Join::new(purpose, commands));
         self.add_addresses(context, id, &addresses);
         self.maybe_end(context, id);
     }
@@ -346,7 +385,8 @@ impl Joins {
     fn add_addresses(&mut self, context: &mut JoinContext<'_>, id: JoinId, addresses: &[String]) {
         let Some(join) = self.open.get_mut(&id) else { return };
         let (own, now) = (self.pool.own_address(&context.cx.config), context.cx.now);
-        let (mut wanted, mut names) = (BTreeSet::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut names = Vec::new();
         for text in addresses {
             if discovery::command_of(text).is_some() {
                 join.errors.push(COMMAND_REFUSED.to_owned());
@@ -391,7 +431,10 @@ impl Joins {
         let Some((&id, join)) = self.open.iter_mut().find(|(_, join)| join.commands.contains(command)) else { return };
         join.commands.remove(command);
         match output.clone().and_then(|output| discovery::addresses(&output)) {
-            Ok(found) => self.add_addresses(context, id, &found[..found.len().min(MAX_ADDRESSES)]),
+            Ok(mut found) => {
+                join.spare.extend(found.drain(found.len().min(MAX_ADDRESSES)..));
+                self.add_addresses(context, id, &found);
+            }
             Err(cause) => join.command_errors.push(discovery::failure(command, &cause)),
         }
         self.maybe_end(context, id);
@@ -410,7 +453,7 @@ impl Joins {
     pub(super) fn handle_resolved(&mut self, context: &mut JoinContext<'_>, name: &str, addresses: &[IpAddr]) {
         self.resolving.remove(name);
         let own = self.pool.own_address(&context.cx.config);
-        let mut wanted = BTreeSet::new();
+        let mut wanted = Vec::new();
         let ids: Vec<JoinId> = self.open.keys().copied().collect();
         for join in self.open.values_mut() {
             let (found, others): (Vec<Host>, Vec<Host>) = join.hosts.drain(..).partition(|host| host.name == name);
@@ -419,7 +462,7 @@ impl Joins {
                 if addresses.is_empty() {
                     join.errors.push(no_such_host(&host, "no such host"));
                 }
-                for ip in addresses.iter().take(MAX_PER_HOST) {
+                for ip in addresses {
                     wanted.extend(match host.port {
                         Some(port) => join.add(SocketAddr::new(*ip, port), own),
                         None => join.add_ip(*ip, self.pool.listening_port(&context.cx.config), own),
@@ -482,14 +525,17 @@ impl Joins {
 
     /// Completes a join if it has nothing left to wait for.
     fn maybe_end(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
-        let open = &mut self.open;
-        if open
-            .get(&id)
-            .is_none_or(|join| !join.awaited.is_empty() || !join.hosts.is_empty() || !join.commands.is_empty())
-        {
-            return;
+        loop {
+            let Some(join) = self.open.get_mut(&id).filter(|join| !join.is_waiting()) else { return };
+            if join.joined > 0 || join.spare.is_empty() {
+                break;
+            }
+            let next: Vec<_> = join.spare.drain(..join.spare.len().min(MAX_ADDRESSES)).collect();
+            self.add_addresses(context, id, &next);
         }
-        let Some(Join { purpose, joined, own, errors, command_errors, .. }) = open.remove(&id) else { return };
+
+        let Some(Join { purpose, joined, own, errors, command_errors, .. }) = self.open.remove(&id) else { return };
+        self.timers.clear(&Due::Abandon(id));
         self.timers.clear(&Due::Resolve(id));
         self.timers.clear(&Due::Discover(id));
         match purpose {
@@ -535,7 +581,8 @@ impl Joins {
             return;
         }
         self.attempts = self.attempts.saturating_add(1);
-        let (attempt, reason) = (self.attempts, [command_errors, errors].concat().join("; "));
+        let attempt = self.attempts;
+        let reason = abridge_errors(&[command_errors, errors].concat(), "; ", "; ");
         if self.was_joined {
             // After the first success, retry forever and report only the first of a series of failures.
             if attempt == 1 {
