@@ -39,7 +39,7 @@ pub(crate) fn filter(
         Response::KvEntries(Read { value: entries, .. }) => entries.retain(|entry| authority.may_read_key(&entry.key)),
         Response::KvKeys(Read { value: keys, .. }) => {
             keys.retain(|key| match is_folder(request, key) {
-                true => store.has_key_under(key, |key| authority.may_read_key(key)),
+                true => store.has_readable_key(key, authority),
                 false => authority.may_read_key(key),
             });
         }

@@ -15,7 +15,7 @@ use super::lock::{Delay, Locks};
 use super::rows::{Fields, Row, Rows};
 use super::session::Sessions;
 use super::size::Count;
-use super::table::merge;
+use super::table::{end_of, merge};
 use super::tombstone::Tombstones;
 use super::{Applied, StoreChange, legacy};
 use crate::api::kv::Key;
@@ -274,21 +274,40 @@ impl Table {
     /// Returns the keys that begin with `prefix`. Each key is truncated after the first `separator` that follows the
     /// prefix, so all keys in a folder collapse into one name.
     ///
-    /// As in Consul, the returned index must reflect the latest write to any key under the prefix. The scan therefore
-    /// visits every key in each folder. This is cheap: a folder's keys are adjacent, so only the first one needs to be
-    /// copied and searched for the separator.
+    /// As in Consul, the returned index reflects the latest write to any key under the prefix. The cost does not depend
+    /// on the number of keys in a folder.
     pub(super) fn keys(&self, prefix: &[u8], separator: &[u8]) -> (Index, Response) {
-        let (mut all, mut lengths, mut folded) = (Vec::new(), Vec::new(), None);
-        let latest = self.visit_under(prefix, |row| {
-            if folded.is_some_and(|folded| row.key.starts_with(folded)) {
-                return;
+        /// The number of rows that cost about as much as a seek. Smaller folders are scanned.
+        const SEEK_ROWS: usize = 16;
+
+        let mut all = Vec::new();
+        let mut lengths = Vec::new();
+        let mut rows = self.rows.between(Bound::Included(prefix), Bound::Unbounded);
+        let mut folder: Option<&[u8]> = None;
+        let mut skipped = 0;
+        while let Some(row) = rows.next().filter(|row| row.key.starts_with(prefix)) {
+            if let Some(folder) = folder.filter(|folder| row.key.starts_with(folder)) {
+                skipped += 1;
+                if skipped == SEEK_ROWS {
+                    let Bound::Excluded(next) = end_of(folder) else { break };
+                    rows = self.rows.between(Bound::Included(&next), Bound::Unbounded);
+                }
+            } else if self.visible(row).is_ok() {
+                let at = position(&row.key[prefix.len()..], separator);
+                folder = at.map(|at| &row.key[..prefix.len() + at + separator.len()]);
+                skipped = 0;
+                let name = folder.unwrap_or(row.key);
+                all.extend_from_slice(name);
+                lengths.push(name.len());
             }
-            folded =
-                position(&row.key[prefix.len()..], separator).map(|at| &row.key[..prefix.len() + at + separator.len()]);
-            let key = folded.unwrap_or(row.key);
-            all.extend_from_slice(key);
-            lengths.push(key.len());
-        });
+        }
+
+        let latest = if self.backlog.may_concern(prefix) {
+            // Until a large change is swept, only the rows themselves reveal whether it affects them.
+            self.visit_under(prefix, |_| {})
+        } else {
+            self.tombstones.latest_under(prefix, self.rows.latest_write_under(prefix))
+        };
         // The keys share one allocation.
         let mut all = Bytes::from(all);
         (latest, Response::KvKeys(Read::new(lengths.into_iter().map(|length| all.split_to(length)).collect())))

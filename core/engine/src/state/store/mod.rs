@@ -53,6 +53,7 @@ mod growth;
 pub mod history;
 pub mod image;
 pub mod kv;
+mod latest_writes;
 mod layout;
 mod legacy;
 mod lock;
@@ -548,11 +549,6 @@ impl Store {
     ) -> bool {
         let share = count.div_ceil(prefixes.clone().count().max(1));
         prefixes.any(|prefix| self.has_rows(prefix, share))
-    }
-
-    /// Returns whether any key with `prefix` satisfies the predicate `wanted`.
-    pub(crate) fn has_key_under(&self, prefix: &[u8], wanted: impl Fn(&[u8]) -> bool) -> bool {
-        self.kv.entries_under(prefix).any(|row| wanted(row.key))
     }
 
     /// Returns the number of keys.

@@ -16,14 +16,38 @@ use crate::api::kv::{Key, MAX_PAGE_BYTES, Page, PageItems, PageRequest};
 use crate::api::storage::{MAX_PARTS, Part, Report};
 use crate::api::{Read, Response};
 use crate::id::Index;
+use crate::rules::acl::{Authority, KeyRange, Readable};
 
 /// The maximum length of a name in a listing of sizes, without the prefix.
 const PART_NAME_BYTES: usize = 256;
 
 impl Store {
-    /// Returns a page of the keys for which `is_readable` is true. The cost is proportional to the page size plus the
-    /// number of skipped unreadable keys. A folder costs one seek, regardless of how many keys it contains.
-    pub(crate) fn read_page(&self, request: &PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> QueryResult {
+    /// Returns whether `authority` may read any key in a folder. Skips the ranges that its rules hide.
+    pub(crate) fn has_readable_key(&self, folder: &[u8], authority: &Authority) -> bool {
+        let has_key = |(Readable::All(range) | Readable::PerKey(range)): &Readable| {
+            let mut rows = self.kv.rows_between(Bound::Included(&range.start), range.end_bound());
+            rows.any(|(key, row)| row.is_ok() && authority.may_read_key(key))
+        };
+        let first = self.kv.entries_under(folder).next();
+        first.is_some_and(|row| authority.may_read_key(row.key)) || authority.readable_keys(folder).iter().any(has_key)
+    }
+
+    /// Returns a page of the keys that `authority` may read.
+    pub(crate) fn read_page_as(&self, request: &PageRequest, authority: &Authority) -> QueryResult {
+        let readable = authority.readable_keys(&request.prefix).into_iter();
+        let ranges: Vec<_> = readable.map(|(Readable::All(range) | Readable::PerKey(range))| range).collect();
+        self.read_page(request, &ranges, |key| authority.may_read_key(key))
+    }
+
+    /// Returns a page of the keys for which `is_readable` is true, all of which must be in the sorted `ranges`. The cost
+    /// is proportional to the page size plus the number of unreadable keys in those ranges. A folder costs one seek,
+    /// regardless of how many keys it contains.
+    fn read_page(
+        &self,
+        request: &PageRequest,
+        ranges: &[KeyRange],
+        is_readable: impl Fn(&[u8]) -> bool,
+    ) -> QueryResult {
         if request.lists_sizes {
             let report = Box::new(self.read_sizes(request, is_readable));
             let changed = self.kv.changed();
@@ -32,7 +56,7 @@ impl Store {
         let (mut entries, mut keys) = (Vec::new(), Vec::new());
         let (mut bytes, mut latest) = (0, Index(0));
         let (mut last, mut next) = (None, None);
-        for (count, (name, row)) in self.listing(request, is_readable).enumerate() {
+        for (count, (name, row)) in self.listing(request, ranges, is_readable).enumerate() {
             // Include the index of the first key after the page. Creating that key changes the page, which gains a
             // continuation marker.
             latest = latest.max(row.modify_index);
@@ -101,6 +125,7 @@ impl Store {
     fn listing<'a>(
         &'a self,
         request: &'a PageRequest,
+        ranges: &'a [KeyRange],
         is_readable: impl Fn(&[u8]) -> bool,
     ) -> impl Iterator<Item = (&'a [u8], Row<'a>)> {
         let prefix = &request.prefix[..];
@@ -113,7 +138,14 @@ impl Store {
                 // Test the prefix first, so that the scan does not continue through a deleted tree that follows the
                 // prefix.
                 let (key, row) = rows.as_mut()?.next().filter(|(key, _)| key.starts_with(prefix))?;
-                let Some(row) = row.ok().filter(|_| is_readable(key)) else { continue };
+                let Ok(row) = row else { continue };
+                if !is_readable(key) {
+                    let next = ranges.get(ranges.partition_point(|range| !range.ends_after(key)))?;
+                    if !next.contains(key) {
+                        rows = Some(self.kv.rows_between(Bound::Included(&next.start), Bound::Unbounded));
+                    }
+                    continue;
+                }
                 let Some(at) = position(&key[prefix.len()..], separator) else { return Some((key, row)) };
                 let folder = &key[..prefix.len() + at + separator.len()];
                 rows = match end_of(folder) {
@@ -169,7 +201,8 @@ mod tests {
     fn pages(store: &Store, mut request: PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> Vec<Vec<Key>> {
         let mut pages = Vec::new();
         loop {
-            let Ok(Response::KvPage(read)) = store.read_page(&request, &is_readable).reply else { panic!("no page") };
+            let result = store.read_page(&request, &[KeyRange::of_prefix(b"")], &is_readable);
+            let Ok(Response::KvPage(read)) = result.reply else { panic!("no page") };
             pages.push(read.value.names().cloned().collect::<Vec<_>>());
             let Some(next) = read.value.next.clone() else { return pages };
             assert_eq!(read.value.names().last(), Some(&next));
@@ -195,6 +228,48 @@ mod tests {
             prop_assert_eq!(pages.len(), expected.value.len().div_ceil(limit as usize).max(1));
             prop_assert_eq!(pages.concat(), expected.value);
         }
+    }
+
+    #[test]
+    fn large_folders_keep_their_names_and_index() {
+        let key = |number: usize| format!("{}/{}/{number}", number % 3, number % 7).into_bytes();
+        let mut store = store_of((0..6_000).map(key), &Bytes::new());
+        for step in 0..60 {
+            let key = key(step * 97).into();
+            let command = match step % 20 {
+                19 => Command::DeleteTree { prefix: format!("{}/{}", step % 3, step % 7).into() },
+                0..10 => Command::Put { key, value: "new".into(), flags: 0, mode: Mode::Set },
+                _ => Command::Delete { key, cas: None },
+            };
+            store.apply(store.index().next(), command.into());
+
+            for prefix in ["", "0", "1/", "2/3", "2/3/1", "3"].map(str::as_bytes) {
+                let mut names = Vec::new();
+                let index = store.kv.visit_under(prefix, |row| {
+                    names.push(Key::copy_from_slice(&row.key[..prefix.len() + part_name(row.key, prefix.len()).len()]));
+                });
+                names.dedup();
+                assert_eq!(store.kv.keys(prefix, b"/"), (index, Response::KvKeys(Read::new(names))), "step {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_page_skips_a_hidden_range_in_one_step() {
+        let keys = (0..3_000).map(|number| format!("{}/{number}", number % 3).into_bytes());
+        let store = store_of(keys, &Bytes::new());
+        let tested = std::cell::Cell::new(0);
+        let is_readable = |key: &[u8]| {
+            tested.set(tested.get() + 1);
+            key.starts_with(b"1/")
+        };
+        let request = PageRequest::keys(Key::new(), "/".into(), 10);
+        let names: Vec<_> = store
+            .listing(&request, &[KeyRange::of_prefix(b"1/")], is_readable)
+            .map(|(name, _)| name.to_vec())
+            .collect();
+        assert_eq!(names, [b"1/"]);
+        assert_eq!(tested.get(), 3);
     }
 
     #[test]

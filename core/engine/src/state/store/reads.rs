@@ -7,6 +7,7 @@ use super::{LONG_QUERY, QueryResult, Store, StoreQuery, Topic};
 use crate::api;
 use crate::api::refined::Refinement;
 use crate::id::Index;
+use crate::rules::acl::Authority;
 
 impl Store {
     /// Returns the result of a query, or `None` if the request is not a read of the store.
@@ -127,7 +128,7 @@ impl Store {
             Request::List { prefix, .. } => self.kv.list(prefix),
             Request::Keys { prefix, separator, .. } => self.kv.keys(prefix, separator),
             Request::GetWithTtl { key, .. } => return Some(self.read_with_ttl(key)),
-            Request::Page { page, .. } => return Some(self.read_page(page, |_| true)),
+            Request::Page { page, .. } => return Some(self.read_page_as(page, &Authority::everything())),
             Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. } => {
                 return None;
             }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
+use super::latest_writes::{LatestWrites, Range, Write};
 use super::size::{self, Count};
 use super::table::end_of;
 use crate::api::kv::{Entry, Key};
@@ -241,6 +242,7 @@ impl Eq for OwnedRow {}
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rows {
     tree: OrdMap<Packed, Option<Arc<Rare>>>,
+    latest_writes: LatestWrites,
     /// The sum of the [sizes](Fields::size) of the rows.
     bytes: u64,
 }
@@ -272,6 +274,16 @@ impl Rows {
     /// Returns the rows whose keys begin with `prefix`. Finding both ends of the range takes O(log n).
     pub(super) fn under<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = Row<'a>> + use<'a> {
         self.between(Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice))
+    }
+
+    /// Returns the highest modify index under `prefix` in O(log n), or the higher one of a row that has been removed.
+    pub(super) fn latest_write_under(&self, prefix: &[u8]) -> Index {
+        let end = end_of(prefix);
+        let end = if let Bound::Excluded(end) = &end { Some(&end[..]) } else { None };
+        self.latest_writes.latest_in(Range { start: prefix, end }, |part| {
+            let rows = self.between(Bound::Included(part.start), part.end.map_or(Bound::Unbounded, Bound::Excluded));
+            rows.map(|row| row.modify_index).max().unwrap_or_default()
+        })
     }
 
     /// Returns whether at least `count` keys begin with `prefix`, without decoding the rows.
@@ -326,12 +338,17 @@ impl Rows {
     fn put(&mut self, fields: Fields<'_>, long_value: Option<Bytes>, replaced: u64) {
         self.bytes = self.bytes + fields.size() - replaced;
         let OwnedRow(packed, rare) = OwnedRow::new(fields, long_value);
-        self.tree.insert(packed, rare);
+        let is_new = self.tree.insert(packed, rare).is_none();
+        self.latest_writes.record(Write { key: fields.key, index: fields.modify_index, is_new }, |start| {
+            let rows = self.tree.range::<_, [u8]>((Bound::Included(start), Bound::Unbounded)).map(Row::of);
+            rows.map(|row| (row.key, row.modify_index))
+        });
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
         if let Some((packed, rare)) = self.tree.remove_with_key(key) {
             self.bytes -= Row::of((&packed, &rare)).size();
+            self.latest_writes.remove(key);
         }
     }
 }

@@ -115,7 +115,7 @@ pub(crate) fn evaluate(
         && !authority.may_manage()
     {
         // Filtering a finished page would shorten it, and its continuation marker could name an unreadable key.
-        result = store.read_page(page, |key| authority.may_read_key(key));
+        result = store.read_page_as(page, authority);
     }
     if let Ok(Response::KvPage(page)) = &mut result.reply
         && let kv::PageItems::Sizes(report) = &mut page.value.items
