@@ -31,6 +31,8 @@ AGENT_CHECKS = 10_000
 INSTANCES = 20_000
 KEYS = 320_000
 WATCHERS = 4
+AGENT_SERVICES = 5_000
+FOLDERS = 20
 SYNC_DELAY_US = 2_000
 # The number of writes in one round.
 WRITES = 4_000
@@ -349,6 +351,55 @@ def large_store(subject: Subject) -> Iterator[Figures]:
         yield write_costs(server, f"among {size:,} keys", WRITES, functools.partial(overwrite, turn))
 
 
+def growth(title: str, costs: dict[int, float]) -> Figures:
+    """Returns the costs at a smaller and a larger size, and their ratio. `title` has a placeholder for the size."""
+    ratio = costs[max(costs)] / costs[min(costs)]
+    return {title.format(size): seconds * 1e6 for size, seconds in costs.items()} | {"larger / smaller": ratio}
+
+
+def service_update(subject: Subject) -> Iterator[Figures]:
+    """Updates one service with `EnableTagOverride`. Consul has no updates."""
+
+    def start(size: int) -> list[Program]:
+        site = subject.site()
+        server = site.servers(subject.binary)[0]
+        services = [{"name": f"s{number}", "enable_tag_override": True} for number in range(size)]
+        agent = site.agent(subject.binary, f"-retry-join={server.address}", config={"services": services})
+        until("the catalog has all services", lambda: len(server.get("/v1/catalog/services") or ()) > size)
+        return [server, agent]
+
+    def update(agent: Program) -> int:
+        for number in range(100):
+            put(agent, "/v1/agent/service-update/s0", {"Weights": {"Passing": 2 + number}})
+        return 100
+
+    while subject.binary == "consul":
+        yield {}
+    clusters = {size: start(size) for size in map(subject.scaled, (AGENT_SERVICES // 10, AGENT_SERVICES))}
+    while True:
+        costs = {size: cost(programs, functools.partial(update, programs[1])) for size, programs in clusters.items()}
+        yield growth("among {:,} services, both agents' µs", costs)
+
+
+def folders(subject: Subject) -> Iterator[Figures]:
+    def start(size: int) -> Program:
+        server: Program = subject.site().servers(subject.binary)[0]
+        operations = [{"KV": {"Verb": "set", "Key": f"app/{number % FOLDERS}/{number}"}} for number in range(size)]
+        parts = (operations[first : first + OPERATIONS_PER_TRANSACTION] for first in range(0, size, OPERATIONS_PER_TRANSACTION))
+        put_each(server, [("/v1/txn", json.dumps(part)) for part in parts])
+        return server
+
+    def list_folders(server: Program) -> int:
+        for _ in range(100):
+            server.get("/v1/kv/app/?keys&separator=/")
+        return 100
+
+    servers = {size: start(size) for size in map(subject.scaled, (KEYS // 10, KEYS))}
+    while True:
+        costs = {size: cost([server], functools.partial(list_folders, server)) for size, server in servers.items()}
+        yield growth(f"{FOLDERS} folders with {{:,}} keys, server's µs", costs)
+
+
 def client_agent(subject: Subject) -> Iterator[Figures]:
     need("wrk")
     cluster = SecureCluster(subject, 3, 1)
@@ -378,6 +429,8 @@ CASES: dict[str, Callable[[Subject], Iterator[Figures]]] = {
     "watch-services": functools.partial(watch, "/v1/catalog/services", WatchedCatalog.add_instance),
     "check-change": check_change,
     "agent-checks": agent_checks,
+    "service-update": service_update,
+    "folders": folders,
     "put": large_store,
     "client-agent": client_agent,
 }

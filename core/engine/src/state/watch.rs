@@ -22,8 +22,12 @@ pub enum Interest {
     Prefix(Key),
     /// A change to the part of the store that this `Topic` identifies.
     Topic(Topic),
-    /// A change outside the store: a user event, or a change to one of this agent's services.
+    /// A change outside the store: a user event, a cached result or the caller's permissions.
     Local,
+    /// A change to this agent's service with this ID.
+    LocalService(String),
+    /// The first status of one of this agent's checks after its start, or a change to its registrations.
+    LocalHealth,
 }
 
 impl Interest {
@@ -109,12 +113,12 @@ impl StreamWatch {
 
 /// The watches of all blocked calls. Invariants:
 ///
-/// - Each call in `interests` appears in exactly one set. That set is either `local` or a value of `keys`, `prefixes`
-///   or `topics`.
+/// - Each call in `interests` appears in exactly one set. That set is `local`, `local_health`, or a value of `keys`,
+///   `prefixes`, `topics` or `local_services`.
 /// - Each call in `streams` appears in one set for each item that it watches.
 /// - `any_instance` contains only calls that are in `interests`.
 /// - The sets contain no other calls.
-/// - `keys`, `prefixes` and `topics` contain no empty sets.
+/// - `keys`, `prefixes`, `topics` and `local_services` contain no empty sets.
 /// - `lengths` holds the number of watched prefixes of each length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watches {
@@ -124,6 +128,8 @@ pub struct Watches {
     lengths: BTreeMap<usize, usize>,
     topics: BTreeMap<Topic, BTreeSet<Ticket>>,
     local: BTreeSet<Ticket>,
+    local_services: BTreeMap<String, BTreeSet<Ticket>>,
+    local_health: BTreeSet<Ticket>,
     streams: BTreeMap<Ticket, StreamWatch>,
     /// The streams that are woken by a change to any service.
     any_service: BTreeSet<Ticket>,
@@ -180,6 +186,12 @@ impl Watches {
             Interest::Local => {
                 self.local.insert(call);
             }
+            Interest::LocalService(id) => {
+                self.local_services.entry(id.clone()).or_default().insert(call);
+            }
+            Interest::LocalHealth => {
+                self.local_health.insert(call);
+            }
         }
     }
 
@@ -200,6 +212,12 @@ impl Watches {
         match interest {
             Interest::Local => {
                 self.local.remove(&call);
+            }
+            Interest::LocalService(id) => {
+                remove_from_set(&mut self.local_services, &id, call);
+            }
+            Interest::LocalHealth => {
+                self.local_health.remove(&call);
             }
             Interest::Key(key) => {
                 remove_from_set(&mut self.keys, &key, call);
@@ -265,6 +283,16 @@ impl Watches {
     /// Returns the calls that wait for a change outside the store.
     pub fn local(&self) -> impl Iterator<Item = Ticket> {
         self.local.iter().copied()
+    }
+
+    /// Returns the calls that wait for a change to this agent's service `id`.
+    pub(crate) fn local_service(&self, id: &str) -> impl Iterator<Item = Ticket> {
+        self.local_services.get(id).into_iter().flatten().copied()
+    }
+
+    /// Returns the calls that wait for the first statuses of this agent's checks.
+    pub(crate) fn local_health(&self) -> impl Iterator<Item = Ticket> {
+        self.local_health.iter().copied()
     }
 
     /// Returns the blocked calls that read change streams.
@@ -350,6 +378,8 @@ mod tests {
             key().prop_map(Interest::Prefix),
             topic().prop_map(Interest::Topic),
             Just(Interest::Local),
+            Just(Interest::LocalService("web".to_owned())),
+            Just(Interest::LocalHealth),
         ];
         let touch = prop_oneof![
             10 => key().prop_map(StoreChange::Key),
@@ -376,7 +406,7 @@ mod tests {
             (Interest::Topic(topic), StoreChange::Topic(touched)) => topic == touched,
             (Interest::Key(_) | Interest::Prefix(_), StoreChange::Topic(_))
             | (Interest::Topic(_), StoreChange::Key(_) | StoreChange::Tree(_))
-            | (Interest::Local, _) => false,
+            | (Interest::Local | Interest::LocalService(_) | Interest::LocalHealth, _) => false,
         }
     }
 

@@ -4,10 +4,12 @@ use lictor_core::api::agent::{Definitions, Request, ServiceDefinition};
 use lictor_core::api::catalog::Service;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
 use lictor_core::api::{Call, Error, ReadOptions, Reply, ServiceUpdate, acl};
+use lictor_core::rpc::Body;
+use lictor_core::wire;
 use lictor_sim::Cluster;
 
 use super::guarded::{ME, NODE, ROOT, checked, register, start_client, start_cluster};
-use super::service;
+use super::{service, ttl};
 use crate::support::{DONE, SECOND};
 
 type Edit = fn(&mut ServiceUpdate);
@@ -200,4 +202,55 @@ fn single_tags_change_the_catalogs_current_tags_and_survive_a_reload() {
     cluster.run(SECOND);
     assert_eq!(tags(&cluster, "web"), ["last"]);
     assert_eq!(in_catalog(&cluster, "web").weights().passing, 5);
+}
+
+#[test]
+fn update_sends_the_same_bytes_however_many_services_the_agent_has() {
+    let forwarded_bytes = |count: usize| {
+        let instance = |number| {
+            let id = if number == 0 { "web".to_owned() } else { format!("web-{number}") };
+            ServiceDefinition { token: "web".into(), enable_tag_override: true, ..service(&id, "web") }
+        };
+        let services = (0..count).map(instance).collect();
+        let mut cluster = start_cluster(|config| config.local.definitions.services = services);
+        cluster.run(SECOND * 5);
+        retag(&mut cluster, "outside");
+
+        cluster.record_messages();
+        assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
+        assert_eq!(tags(&cluster, "web"), ["outside", "a"]);
+        let sent = cluster.take_messages().into_iter().map(|(_, envelope)| envelope);
+        let forwarded = sent.filter(|envelope| matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. }));
+        forwarded.map(|envelope| wire::encode(&envelope).len()).sum::<usize>()
+    };
+
+    let few = forwarded_bytes(2);
+    let many = forwarded_bytes(200);
+    assert!(few > 0 && many < 2 * few, "{few} bytes with 2 services, and {many} bytes with 200");
+}
+
+#[test]
+fn checks_that_stay_count_towards_the_limit_on_repeated_tags() {
+    let large = || vec!["t".repeat(120 << 10)];
+    let checks = || (0..280).map(|_| ttl("", 3_600)).collect();
+    let in_file = ServiceDefinition { tags: Some(large()), checks: checks(), ..service("file", "web") };
+    let mut cluster = start_cluster(|config| {
+        config.local.sync_interval = std::time::Duration::ZERO;
+        config.local.definitions.services = vec![in_file];
+    });
+    assert_eq!(cluster.ask_as(ME, "web", register(ServiceDefinition { checks: checks(), ..service("", "web") })), DONE);
+
+    let tagged = ServiceDefinition { tags: Some(large()), ..service("", "web") };
+    let refusals = [
+        update(&mut cluster, "web", "web", |update| update.add_tags = large()),
+        cluster.ask_as(ME, "web", register(tagged)),
+        add_tag(&mut cluster, "web", "file", "a"),
+    ];
+    for refusal in refusals {
+        assert!(matches!(&refusal, Err(Error::BadDefinition(text)) if text.contains("280 checks")), "{refusal:?}");
+    }
+
+    assert_eq!(add_tag(&mut cluster, "web", "web", "a"), DONE);
+    // A service that is already above the limit accepts an update that adds nothing.
+    assert_eq!(update(&mut cluster, "web", "file", |update| update.passing_weight = Some(5)), DONE);
 }

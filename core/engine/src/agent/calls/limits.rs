@@ -7,9 +7,10 @@ pub(super) mod writes;
 
 use super::write::{check_query, check_session, check_token};
 use crate::api::snapshot::Step;
-use crate::api::{Error, Request, agent, catalog, footprint, kv, snapshot, txn};
+use crate::api::{Error, Request, agent, catalog, kv, snapshot, txn};
 use crate::config::Limits;
 use crate::peers::wire;
+use crate::services::registrations::Expansion;
 
 /// The maximum size of one chunk of a snapshot restore. Each chunk is written as a single log entry.
 const PIECE_BYTES: usize = 1 << 20;
@@ -24,30 +25,21 @@ fn check_registration(request: &Request) -> Result<(), Error> {
     Ok(())
 }
 
-/// The maximum memory of the copies that one registration causes.
-const COPIED_BYTES: usize = 32 << 20;
-
-/// Rejects a registration that would expand too far. Each check gets a copy of the names of its node and service, and
-/// of the service's tags.
+/// Rejects a registration whose own checks would [expand](Expansion) too far, before anything copies them.
 #[inline]
 pub(in crate::agent) fn check_copies(request: &Request) -> Result<(), Error> {
-    let (checks, copied) = match request {
+    let expansion = match request {
         Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
-            let service = what.service.as_ref().map_or(0, |service| service.name.len() + footprint(&service.tags));
-            (what.checks.len(), what.node.name.len() + service)
+            let service = what.service.as_ref();
+            let names = [what.node.name.as_str(), service.map_or("", |service| &service.name)];
+            Expansion::new(what.checks.len(), names, service.and_then(|service| service.tags.as_ref()))
         }
         Request::Agent(agent::Request::RegisterService(service) | agent::Request::ReplaceService(service)) => {
-            (service.checks.len(), service.id.len() + service.name.len() + footprint(&service.tags))
+            Expansion::new(service.checks.len(), [&service.id, &service.name], service.tags.as_ref())
         }
         _ => return Ok(()),
     };
-    if checks.saturating_mul(copied) > COPIED_BYTES {
-        return Err(Error::BadDefinition(format!(
-            "the registration's {checks} checks each repeat {copied} bytes of names and tags, but the limit is \
-             {COPIED_BYTES} bytes in total: use fewer checks or tags"
-        )));
-    }
-    Ok(())
+    expansion.check(Expansion::default())
 }
 
 fn check_key(limits: &Limits, request: &kv::Request) -> Result<(), Error> {

@@ -427,9 +427,14 @@ impl Calls {
         self.woken.insert(ticket);
     }
 
-    /// Wakes the blocked calls that watch this agent's local state.
-    pub(super) fn wake_local(&mut self) {
-        self.woken.extend(self.watches.local());
+    /// Wakes the reads that wait for the first statuses of this agent's checks.
+    pub(super) fn wake_local_health(&mut self) {
+        self.woken.extend(self.watches.local_health());
+    }
+
+    /// Wakes the blocked calls that watch this agent's service `id`.
+    pub(super) fn wake_local_service(&mut self, id: &str) {
+        self.woken.extend(self.watches.local_service(id));
     }
 
     /// Removes and returns the next woken call.

@@ -36,7 +36,7 @@ impl Services {
         }
         let reply = match request {
             agent::Request::Services => Ok(Response::LocalServices(self.local_services(cx, |_| true))),
-            agent::Request::Checks => Ok(Response::LocalChecks(self.local_checks(|_| true))),
+            agent::Request::Checks => Ok(Response::LocalChecks(self.with_tags(self.registrations.checks()))),
             agent::Request::Service { id, .. } => self.health(authority, self.local_service(cx, &id), id),
             agent::Request::ServicesNamed(name) => {
                 self.health(authority, self.local_services(cx, |service| service.name == name), name)
@@ -108,7 +108,7 @@ impl Services {
     /// Returns whether this agent has the built-in `consul` service. A server has that service unless a registered
     /// service uses the same ID.
     fn has_server_service(&self, cx: &Context) -> bool {
-        cx.config.server && self.registrations.services().all(|service| service.id != SERVER_SERVICE)
+        cx.config.server && self.registrations.service(SERVER_SERVICE).is_none()
     }
 
     fn server_service(&self, cx: &Context) -> Option<catalog::Service> {
@@ -137,11 +137,10 @@ impl Services {
             && self.local_service(cx, id).filter(is_visible).is_some_and(|service| service.content_hash() == hash)
     }
 
-    /// Returns the checks for which `is_wanted` is true, each with the tags of its service.
-    fn local_checks(&self, is_wanted: impl Fn(&catalog::Check) -> bool) -> Vec<catalog::Check> {
+    /// Returns copies of `checks`, each with the tags of its service.
+    fn with_tags<'a>(&self, checks: impl Iterator<Item = &'a catalog::Check>) -> Vec<catalog::Check> {
         let tags = |id| self.registrations.service(id).and_then(|service| service.tags.clone()).unwrap_or_default();
-        let wanted = self.registrations.checks().filter(|check| is_wanted(check));
-        wanted.map(|check| catalog::Check { service_tags: tags(&check.service_id), ..check.clone() }).collect()
+        checks.map(|check| catalog::Check { service_tags: tags(&check.service_id), ..check.clone() }).collect()
     }
 
     /// Returns each service in `found` with its own checks and the node's checks.
@@ -170,7 +169,9 @@ impl Services {
             })
         };
         let with_checks = |service: catalog::Service| {
-            let checks = self.local_checks(|check| check.service_id.is_empty() || check.service_id == service.id);
+            let mut checks =
+                self.with_tags(self.registrations.checks_of("").chain(self.registrations.checks_of(&service.id)));
+            checks.sort_by(|one, other| one.id.cmp(&other.id));
             (service, checks.into_iter().filter_map(visible).collect())
         };
         let found: Vec<_> = found.into_iter().map(with_checks).collect();

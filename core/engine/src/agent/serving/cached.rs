@@ -12,6 +12,7 @@ use crate::id::Ticket;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::view::{queries, staleness_limit};
+use crate::state::watch::Interest;
 use crate::time::Instant;
 
 impl Agent {
@@ -71,7 +72,7 @@ impl Agent {
                 if let Some(open) = self.calls.get_mut(ticket) {
                     open.authority = authority.ok();
                 }
-                self.block_locally(ticket, wait);
+                self.block_locally(ticket, Interest::Local, wait);
                 false
             }
             outcome => self.settle_cached(ticket, outcome),

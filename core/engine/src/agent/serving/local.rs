@@ -61,14 +61,14 @@ impl Agent {
             Request::Agent(agent::Request::Service { id, known, wait })
                 if may_wait && self.services.has_hash(&self.cx, authority, &id, &known) =>
             {
-                return self.block_locally(ticket, wait);
+                return self.block_locally(ticket, Interest::LocalService(id), wait);
             }
             Request::Agent(request) => {
                 if may_wait && let Some(until) = self.services.await_health(&self.cx, authority, &request, opened) {
-                    return self.block_locally_until(ticket, until);
+                    return self.block_locally_until(ticket, Interest::LocalHealth, until);
                 }
                 if !request.is_read() && !matches!(request, agent::Request::UpdateCheck { .. }) {
-                    self.calls.wake_local();
+                    self.calls.wake_local_health();
                 }
                 let before = self.services.registrations.rows_before(&request);
                 let token = token.unwrap_or_default();
@@ -82,7 +82,7 @@ impl Agent {
                 served
             }
             Request::Acl(acl::Request::Hold(permission)) => match authorize::permit(authority, permission) {
-                Ok(()) => return self.block_locally_until(ticket, Instant::NEVER),
+                Ok(()) => return self.block_locally_until(ticket, Interest::Local, Instant::NEVER),
                 Err(error) => Served::Now(Err(error)),
             },
             // The request only tests a permission, which has just been checked.
@@ -172,24 +172,24 @@ impl Agent {
         let mut response = self.services.list_events(listing);
         authorize::filter_local(authority, &mut response);
         match wait {
-            Some(wait) if listing.knows(&response) => self.block_locally(ticket, wait),
+            Some(wait) if listing.knows(&response) => self.block_locally(ticket, Interest::Local, wait),
             _ => self.calls.reply(ticket, Ok(response)),
         }
     }
 
     /// Blocks a query that watches this agent's local state. If the query has blocked before, it keeps its original
     /// deadline.
-    pub(super) fn block_locally(&mut self, ticket: Ticket, wait: Option<Duration>) {
+    pub(super) fn block_locally(&mut self, ticket: Ticket, interest: Interest, wait: Option<Duration>) {
         let chosen_deadline = self.calls.get(ticket).and_then(|open| open.block_until);
         let until = chosen_deadline.unwrap_or_else(|| self.cx.draw_block_deadline(&mut self.rng, wait));
-        self.block_locally_until(ticket, until);
+        self.block_locally_until(ticket, interest, until);
     }
 
-    fn block_locally_until(&mut self, ticket: Ticket, until: Instant) {
+    fn block_locally_until(&mut self, ticket: Ticket, interest: Interest, until: Instant) {
         if let Err(busy) = self.calls.check_blocked(self.cx.config.limits.blocked_queries) {
             return self.calls.reply(ticket, Err(busy));
         }
-        self.calls.block(ticket, Some(Interest::Local), until, None);
+        self.calls.block(ticket, Some(interest), until, None);
         if let Some(authority) = self.calls.get(ticket).and_then(|open| open.authority.clone()) {
             self.watch_permissions(ticket, &authority);
         }

@@ -146,3 +146,29 @@ fn queries_for_the_same_large_list_share_a_result_until_it_changes() {
     assert!(found.iter().all(|answer| [first, second].contains(answer)), "{found:?}");
     assert_eq!((found[0], found[3]), (first, second), "the last key listing includes the second write");
 }
+
+#[test]
+fn watcher_of_a_local_service_wakes_only_for_that_service() {
+    use crate::api::agent::{Request, ServiceDefinition};
+
+    let definition = |name: &str, port| {
+        let service = ServiceDefinition { name: name.to_owned(), port, ..ServiceDefinition::default() };
+        Request::RegisterService(Box::new(service))
+    };
+    let mut lone = Driver::lone();
+    done(&mut lone, definition("web", 1));
+
+    for change in [definition("web", 2), Request::DeregisterService { id: "web".to_owned() }] {
+        let known = lone.agent.services.registrations.service("web").unwrap().content_hash();
+        let waiting = lone.call(Request::Service { id: "web".to_owned(), known, wait: None });
+
+        lone.submit(definition("other", 1));
+        lone.agent.poll_services();
+        assert_eq!(lone.agent.calls.pop_woken(), None, "another service's change costs the watcher nothing");
+        lone.settle();
+        assert_eq!(lone.reply(waiting), None);
+
+        done(&mut lone, change);
+        assert!(lone.reply(waiting).is_some());
+    }
+}

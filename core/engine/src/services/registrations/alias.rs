@@ -31,7 +31,7 @@ impl Registrations {
             return;
         }
         let mut updates = Vec::new();
-        for (id, check) in self.registry.checks() {
+        for (id, check) in self.registry.aliases() {
             let StatusSource::Alias(alias) = &check.source else { continue };
             if self.awaits_other_node(check) {
                 continue;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::definition::{StatusSource, ValidService};
+use super::expansion::Expansion;
 use super::size::{ServiceSize, Size};
 use super::{Registrations, check_status};
 use crate::api::Error;
@@ -43,7 +44,8 @@ impl Registrations {
         self.registry.size().peak()
     }
 
-    /// Checks that a service and its checks fit in place of those with the same IDs.
+    /// Checks that a service and its checks fit in place of those with the same IDs. Registrations and updates share
+    /// these limits.
     pub(super) fn check_capacity_for_service(&self, valid: &ValidService, omitted: OmittedChecks) -> Result<(), Error> {
         let id = &valid.service.id;
         let old = self.registry.service(id);
@@ -71,7 +73,12 @@ impl Registrations {
         }
 
         let before = old.map_or_default(|old| old.size.with_checks(kept));
-        self.check_memory(size + ServiceSize::new(&valid.service).with_checks(kept + defined.len()) - before)
+        self.check_memory(size + ServiceSize::new(&valid.service).with_checks(kept + defined.len()) - before)?;
+
+        let checks_before = self.registry.count_checks_of(id);
+        let old = old.map(|old| &old.entry);
+        let before = old.map_or_default(|old| Expansion::new(checks_before, [id, &old.name], old.tags.as_ref()));
+        Expansion::new(kept + defined.len(), [id, &valid.service.name], valid.service.tags.as_ref()).check(before)
     }
 
     /// Checks that a check fits in place of the one with the same ID.

@@ -69,6 +69,7 @@ impl Registrations {
         let Some(mut write) = self.sync.finish_write(number) else { return };
         match reply {
             Err(error) if is_transient(&error) => self.fail(now, error),
+            reply if write.is_tag_read => self.handle_tags(now, &write.service, reply),
             reply if write.is_report => self.handle_reported(now, &write, reply),
             Ok(_) => {
                 self.sync.handle_written(now, &write);
@@ -124,6 +125,12 @@ impl Registrations {
             let token = if *uses_own_token { self.tokens.of(token, Origin::Client) } else { "" };
             let (write, request) = self.deregister(now, &item, service);
             return Some((write, token.to_owned(), request));
+        }
+        if let Item::Service(id) = &item
+            && let Some(request) = self.tag_read(id)
+        {
+            let read = Write { is_tag_read: true, ..self.write(now, id.clone(), Vec::new(), false) };
+            return Some((read, String::new(), request));
         }
         let (service, token) = match &item {
             Item::Service(id) => {
@@ -281,7 +288,7 @@ impl Registrations {
                 (item, revision)
             })
             .collect();
-        Write { service, items, registers, is_report: false, node: self.sync.node(), since }
+        Write { service, items, registers, is_report: false, is_tag_read: false, node: self.sync.node(), since }
     }
 
     fn registration(&self, service: Option<Service>, checks: Vec<Check>) -> Request {
@@ -390,12 +397,14 @@ impl Registrations {
     pub(super) fn compare_service(&mut self, id: &str, in_catalog: Option<&Service>) {
         let Some(registered) = self.registry.service_mut(id) else { return };
         if let Some(updated) = &mut registered.updated {
+            updated.needs_catalog_tags = false;
             updated.tag_edits.take_if(|_| !self.sync.is_dirty(&Item::Service(id.to_owned())));
         }
         if let Some(in_catalog) = in_catalog
             && registered.entry.enable_tag_override
             && !same_tags(&registered.entry, in_catalog)
         {
+            self.changed_services.insert(id.to_owned());
             let own = registered.entry.tags.as_deref().unwrap_or_default();
             registered.entry.tags = match registered.updated.as_ref().and_then(|updated| updated.tag_edits.as_ref()) {
                 Some(edits) => Some(edits.merge(own, in_catalog.tags.as_deref().unwrap_or_default())),

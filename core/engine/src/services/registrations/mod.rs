@@ -21,8 +21,8 @@
 //! | `registry.rs` | the registered services and checks |
 //! | `register.rs` | registration and deregistration |
 //! | `ownership.rs` | repeated IDs, and checks that would change their owner |
-//! | `update.rs` | updates of a service's tags, metadata and weights |
-//! | `capacity.rs`, `size.rs` | the limits on their number and memory |
+//! | `update.rs`, `tag_edits.rs`, `tag_reads.rs` | updates of a service's tags, metadata and weights |
+//! | `capacity.rs`, `size.rs`, `expansion.rs` | the limits on their number and memory |
 //! | `maintenance.rs` | maintenance mode |
 //! | `repeats.rs` | thresholds of consecutive results before a status changes |
 //! | `evidence.rs` | the times at which passing results were observed |
@@ -41,11 +41,13 @@
 //! | `check_settings.rs` | the agent's settings for timeouts and output |
 //! | `check_status.rs` | conversion of a check result into a status and output |
 //! | `sync.rs`, `compare.rs`, `paging.rs`, `item.rs` | anti-entropy |
+//! | `backoff.rs` | the early end of a backoff after a failure |
 //! | `reports.rs` | the results of checks whose token is refused |
 //! | `visibility.rs`, `waits.rs` | calls that wait until their changes are in the catalog |
 //! | `tokens.rs` | the choice of ACL token for a service or check |
 
 mod alias;
+mod backoff;
 mod capacity;
 mod change;
 mod check_settings;
@@ -54,6 +56,7 @@ mod compare;
 mod definition;
 mod event;
 mod evidence;
+mod expansion;
 mod first_runs;
 mod hidden;
 pub(crate) mod imported;
@@ -78,6 +81,7 @@ mod state;
 mod state_files;
 mod sync;
 mod tag_edits;
+mod tag_reads;
 mod tokens;
 mod unreadable;
 mod update;
@@ -91,9 +95,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use backoff::Obstacle;
 pub(crate) use change::Change;
 pub use definition::{check_definitions, judge, names_a_kind};
 pub use event::RegistrationEvent;
+pub(crate) use expansion::Expansion;
 pub(crate) use maintenance::id_of as maintenance_id;
 pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 pub use persisted::StateFileChange;
@@ -179,6 +185,8 @@ pub struct Registrations {
     /// Whether ACL rules are enforced for agents, nodes and the agent's own services.
     enforces_rules: bool,
     registry: Registry,
+    /// The IDs of the services that have changed since the agent last woke their watchers.
+    changed_services: BTreeSet<String>,
     pub(crate) capacity: Capacity,
     paging: Paging,
     schedule: Schedule,
@@ -216,6 +224,7 @@ impl Registrations {
             options,
             check_settings: CheckSettings::default(),
             registry: Registry::default(),
+            changed_services: BTreeSet::new(),
             capacity: Capacity::default(),
             paging: Paging::default(),
             schedule: Schedule::default(),
@@ -247,6 +256,16 @@ impl Registrations {
     /// Returns the checks, ordered by ID.
     pub fn checks(&self) -> impl Iterator<Item = &Check> {
         self.registry.checks().values().map(|check| &check.entry)
+    }
+
+    /// Returns the checks of a service, or of the node if `service` is empty, ordered by ID.
+    pub(crate) fn checks_of(&self, service: &str) -> impl Iterator<Item = &Check> {
+        self.registry.checks_of(service).filter_map(|id| self.check(id))
+    }
+
+    /// Returns the IDs of the services that may have changed since the last call.
+    pub(crate) fn take_changed_services(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.changed_services)
     }
 
     /// Returns the number of services and checks.
@@ -351,6 +370,7 @@ impl Registrations {
                 Due::Run(check) => self.make_due(now, check),
                 Due::FirstRuns => self.advance_first_runs(now),
                 Due::RetryWrite => self.retry_write(),
+                Due::RetryState => self.retry_state(now),
                 Due::Output(check) => self.sync.touch(sync::Item::Check(check)),
                 Due::RunTimeout(run) => self.time_out_run(now, run),
                 Due::Reap => self.reap(now),

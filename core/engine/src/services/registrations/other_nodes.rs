@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Registrations;
 use super::alias::Alias;
+use super::backoff::Cause;
 use super::definition::StatusSource;
 use super::sync::is_transient;
 use crate::api::catalog::{self, Check, NodeServices};
@@ -19,6 +20,9 @@ const WAIT: Duration = Duration::from_secs(60);
 /// The minimum interval between two queries about a node. After a failed query, `PAUSE_AFTER_FAILURE` applies instead.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
+
+/// The pause after a query that has reached no server. The next query itself waits for a server, and ends with the outage.
+const PAUSE_IN_OUTAGE: Duration = Duration::from_millis(500);
 
 /// The timeout of a query. If no reply arrives within this time, the query is sent again.
 const TIMEOUT: Duration = WAIT.saturating_mul(2);
@@ -62,7 +66,7 @@ impl Registrations {
             return;
         }
         let own = without_case(&self.node.name);
-        let aliases = self.registry.checks().values().filter_map(|check| match &check.source {
+        let aliases = self.registry.aliases().filter_map(|(_, check)| match &check.source {
             StatusSource::Alias(Alias { node, .. }) => {
                 Some((without_case(node).into_owned(), self.tokens.of_alias(&check.token, check.origin).to_owned()))
             }
@@ -124,9 +128,14 @@ impl Registrations {
         node.is_answered |= !is_transient(&failure);
         // An agent that has just started may not know a server yet.
         let is_starting = !node.is_answered && self.startup.holds_any();
+        let pause = match Cause::from_error(&failure) {
+            Some(Cause::NoContact) => PAUSE_IN_OUTAGE,
+            _ if is_starting => PAUSE,
+            _ => PAUSE_AFTER_FAILURE,
+        };
         node.health = Err(failure);
         node.index = Index(0);
-        node.due = now + if is_starting { PAUSE } else { PAUSE_AFTER_FAILURE };
+        node.due = now + pause;
         self.are_aliases_stale = true;
         None
     }

@@ -188,6 +188,7 @@ impl Registrations {
         let size = ServiceSize::new(&valid.service);
         let entry = definition::catalog_entry(&self.node.name, valid.service);
         let (id, name) = (entry.id.clone(), entry.name.clone());
+        self.changed_services.insert(id.clone());
         self.registry.put_service(Service { entry, token, origin, configured, size, updated: None });
         self.sync.touch(Item::Service(id.clone()));
         for check in valid.checks {
@@ -331,6 +332,7 @@ impl Registrations {
     pub(super) fn remove_service(&mut self, id: &str, change: &mut Change) {
         change.items.insert(Item::Service(id.to_owned()));
         let service = self.registry.remove_service(id);
+        self.changed_services.insert(id.to_owned());
         change.discard_update(service.as_ref());
         self.are_aliases_stale = true;
         if service.is_none() && same_name(id, SERVER_SERVICE) {

@@ -37,10 +37,12 @@ pub(super) struct Service {
 }
 
 /// What the agent remembers of a service's updates. A registration clears it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Updated {
     /// The unpublished changes to the tags, if the service has `enable_tag_override`.
     pub(super) tag_edits: Option<TagEdits>,
+    /// Whether the catalog's tags must be read before the service is written.
+    pub(super) needs_catalog_tags: bool,
     /// The token of the last update, for use if the servers refuse the service's token.
     pub(super) spare_token: Option<String>,
 }
@@ -118,6 +120,8 @@ pub(super) struct Registry {
     services: BTreeMap<String, Service>,
     checks: BTreeMap<String, Check>,
     of_service: BTreeMap<String, BTreeSet<String>>,
+    /// The IDs of the alias checks.
+    aliases: BTreeSet<String>,
     service_ids: CaseInsensitiveIndex,
     check_ids: CaseInsensitiveIndex,
     counts: Counts,
@@ -203,6 +207,11 @@ impl Registry {
         &self.checks
     }
 
+    /// Returns the alias checks with their IDs, ordered by ID.
+    pub(super) fn aliases(&self) -> impl Iterator<Item = (&String, &Check)> {
+        self.aliases.iter().map(|id| (id, &self.checks[id]))
+    }
+
     pub(super) fn service(&self, id: &str) -> Option<&Service> {
         self.services.get(id)
     }
@@ -268,6 +277,9 @@ impl Registry {
         self.remove_check(&id);
         self.of_service.entry(check.entry.service_id.clone()).or_default().insert(id.clone());
         self.counts.of(&check.source).into_iter().for_each(|count| *count += 1);
+        if matches!(check.source, StatusSource::Alias(_)) {
+            self.aliases.insert(id.clone());
+        }
         self.check_ids.insert(&id);
         self.size = self.size + self.size_of(&check);
         self.checks.insert(id, check);
@@ -275,6 +287,7 @@ impl Registry {
 
     pub(super) fn remove_check(&mut self, id: &str) -> Option<Check> {
         let check = self.checks.remove(id)?;
+        self.aliases.remove(id);
         self.check_ids.remove(id);
         self.size = self.size - self.size_of(&check);
         self.counts.of(&check.source).into_iter().for_each(|count| *count -= 1);
@@ -300,6 +313,7 @@ impl Registry {
             |wanted: fn(&StatusSource) -> bool| self.checks.values().filter(|check| wanted(&check.source)).count();
         assert_eq!(self.counts.ttls, of_kind(|kind| matches!(kind, StatusSource::Ttl(_))));
         assert_eq!(self.counts.aliases, of_kind(|kind| matches!(kind, StatusSource::Alias(_))));
+        assert_eq!(self.counts.aliases, self.aliases.len());
         assert_eq!(self.counts.monitors, of_kind(|kind| matches!(kind, StatusSource::Run(_))));
         for service in self.of_service.keys().filter(|service| !service.is_empty()) {
             assert!(self.services.contains_key(service), "service {service} has checks but is not registered");

@@ -12,12 +12,13 @@
 //!   node unchanged.
 //! - Writes for one service are sequential: first the service, then its checks.
 //! - After a failure, nothing is written until a comparison succeeds, because the outcome of the failed write is
-//!   unknown. A check result that the catalog lacks brings that comparison forward.
+//!   unknown. `backoff.rs` brings that comparison forward when the cause of the failure ends.
 //! - The number of pending requests is limited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::backoff::{Backoff, Cause};
 pub(super) use super::item::{Item, folded};
 use super::waits::Waits;
 use crate::api::Error;
@@ -36,7 +37,7 @@ const MAX_STAGGER: Duration = Duration::from_secs(2);
 /// The minimum interval between full comparisons with the catalog. It applies when the outcome of a write, or a return to
 /// the gossip pool, makes the agent compare ahead of schedule.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
-/// The minimum delay between a failure and the retry that a check result triggers.
+/// The minimum delay between a failure and the retry that a check result or a client's change triggers.
 const RESULT_PAUSE: Duration = Duration::from_secs(2);
 /// A fallback timeout for requests, which normally fail much earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -105,6 +106,8 @@ pub(super) struct Write {
     pub(super) registers: bool,
     /// Whether the write only reports check results (see `reports.rs`).
     pub(super) is_report: bool,
+    /// Whether this is the read that precedes the write of an update (see `tag_reads.rs`).
+    pub(super) is_tag_read: bool,
     /// The state of this node's catalog entry, as the agent knew it when the write started.
     pub(super) node: NodeRow,
     pub(super) since: Instant,
@@ -171,7 +174,8 @@ pub(super) struct Sync {
     comparison: Option<Comparison>,
     /// Whether the agent's last comparison with the catalog succeeded. A failed catalog write also clears this flag.
     is_consistent: bool,
-    /// The earliest time at which a check result may trigger a retry. `None` unless the last failure was transient.
+    pub(super) backoff: Backoff,
+    /// The earliest time at which a change may trigger a retry. `None` unless the last failure was transient.
     earliest_retry: Option<Instant>,
     /// Whether a new leader became known while requests were pending. Their failure says nothing about that leader.
     predates_leader: bool,
@@ -194,7 +198,7 @@ pub(super) struct Sync {
     repeat_at: Option<Instant>,
     pub(super) revision: u64,
     number: u64,
-    cluster: usize,
+    pub(super) cluster: usize,
 }
 
 impl Sync {
@@ -216,6 +220,7 @@ impl Sync {
             writes: BTreeMap::new(),
             comparison: None,
             is_consistent: false,
+            backoff: Backoff::default(),
             earliest_retry: None,
             predates_leader: false,
             comparisons: 0,
@@ -273,7 +278,11 @@ impl Sync {
     /// Makes a call wait until the catalog has the current state of `items`. Returns whether the call waits.
     pub(super) fn await_items(&mut self, now: Instant, ticket: Ticket, items: Vec<Item>) -> bool {
         let changes = items.into_iter().filter_map(|item| self.revision_of(&item).map(|revision| (item, revision)));
-        let is_waiting = self.waits.begin(now, ticket, changes.collect());
+        let changes: Vec<_> = changes.collect();
+        if !changes.is_empty() && !self.backoff.lacks_contact() {
+            self.retry_after_pause(now);
+        }
+        let is_waiting = self.waits.begin(now, ticket, changes);
 
         // The servers may be back, so skip the backoff. Another failure suspends waiting, which limits these attempts.
         if is_waiting && !self.is_consistent {
@@ -298,7 +307,7 @@ impl Sync {
             self.unreported.remove(&check.id);
             items.push((Item::Check(check.id.clone()), self.revision));
         }
-        Write { service, items, registers: true, is_report: true, node: self.node, since: now }
+        Write { service, items, registers: true, is_report: true, is_tag_read: false, node: self.node, since: now }
     }
 
     fn cancel_report(&mut self, item: &Item) {
@@ -313,6 +322,11 @@ impl Sync {
         // After a failure, the last report may be lost.
         let is_reporting = self.uses_reports(&item) && (!self.is_consistent || self.is_busy("", Some(&item)));
         self.is_dirty(&item) || self.unreported.contains(id) || is_reporting
+    }
+
+    /// Returns whether a change may be waiting for the end of a failure. After a failure, any report may be lost.
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.dirty.is_empty() || self.node == NodeRow::Differs || self.refusals.values().any(|it| it.uses_reports)
     }
 
     pub(super) fn is_dirty(&self, item: &Item) -> bool {
@@ -432,6 +446,13 @@ impl Sync {
         }
         if self.writes.is_empty() {
             self.predates_leader = false;
+            if self.is_consistent
+                && self.dirty.is_empty()
+                && self.unreported.is_empty()
+                && self.node != NodeRow::Differs
+            {
+                self.backoff.reset();
+            }
         }
         if now >= self.next_comparison {
             if !self.writes.is_empty() {
@@ -439,6 +460,7 @@ impl Sync {
             }
             let numbers = [self.number + 1, self.number + 2];
             self.number += 2;
+            self.backoff.begin_comparison();
             self.is_repeating = self.repeat_at.take_if(|at| *at <= now).is_some();
             self.comparison = Some(Comparison { numbers, since: now, ..Comparison::default() });
             return SyncAction::Read(numbers);
@@ -616,6 +638,9 @@ impl Sync {
         if is_new && may_be_stale {
             self.compare_after_pause(now);
         }
+        if is_new && error.is_over_quota() {
+            self.backoff.note_full_quota();
+        }
         self.refused.0 = true;
         if !self.refused.1 {
             self.next_comparison = self
@@ -628,6 +653,7 @@ impl Sync {
     pub(super) fn fail(&mut self, now: Instant, error: Error, rng: &mut Rng) -> Option<Error> {
         self.comparison = None;
         self.waits.give_up();
+        self.backoff.fail(now, &error, interval_factor(self.cluster), rng);
         self.earliest_retry = is_transient(&error).then(|| now + self.scaled(RESULT_PAUSE));
         if !is_transient(&error) {
             self.read_refusal =
@@ -680,10 +706,17 @@ impl Sync {
         }
     }
 
-    /// Schedules an earlier retry of a failed sync if the catalog lacks a check's result. The servers can recover without
-    /// an election, and discovery would then keep an outdated status for the rest of the backoff.
+    /// Schedules an earlier retry of a failed sync if the catalog lacks a check's result. An overload ends without any
+    /// sign, and discovery would then keep an outdated status for the rest of the backoff.
     pub(super) fn handle_result(&mut self, now: Instant, id: &str) {
-        if let Some(earliest) = self.earliest_retry.filter(|_| self.is_result_pending(id)) {
+        if self.earliest_retry.is_some() && self.is_result_pending(id) {
+            self.retry_after_pause(now);
+        }
+    }
+
+    /// Shortens the backoff after a transient failure to [`RESULT_PAUSE`].
+    fn retry_after_pause(&mut self, now: Instant) {
+        if let Some(earliest) = self.earliest_retry {
             self.next_comparison = self.next_comparison.min(earliest.max(now));
         }
     }
@@ -761,21 +794,7 @@ pub(super) enum ReadAnswer {
 
 /// Returns whether a request that failed with this error may succeed on retry.
 pub(crate) fn is_transient(error: &Error) -> bool {
-    // A refusal by the quota concerns one item, and must not stop the results of other checks.
-    !error.is_over_quota()
-        && matches!(
-            error,
-            Error::NoLeader
-                | Error::LeadershipLost
-                | Error::LeaderUnreachable
-                | Error::NoPathToDatacenter
-                | Error::Busy { .. }
-                | Error::DiskFull
-                | Error::CannotCommit { .. }
-                | Error::NoServers
-                | Error::NoAnswer
-                | Error::ShuttingDown
-        )
+    Cause::from_error(error).is_some()
 }
 
 /// Returns whether the servers rejected a request because of its token.

@@ -57,7 +57,8 @@ impl Registrations {
             change.set_update(id, persist_update(configured, &valid.service));
         }
         let tag_edits = self.unpublished_tag_edits(old).map(|edits| edits.followed_by(update));
-        self.put_updated(now, valid, origin, Updated { tag_edits, spare_token });
+        let needs_catalog_tags = matches!(tag_edits, Some(TagEdits::Single { .. }));
+        self.put_updated(now, valid, origin, Updated { tag_edits, needs_catalog_tags, spare_token });
         if let Some(service) = self.registry.service_mut(id) {
             service.configured = configured;
         }
@@ -75,7 +76,7 @@ impl Registrations {
         }
 
         let valid = ValidService { service, checks: Vec::new() };
-        self.put_updated(now, valid, Origin::File, Updated { tag_edits: None, spare_token: None });
+        self.put_updated(now, valid, Origin::File, Updated::default());
         self.registry.service_mut(&id)?.configured = configured;
         None
     }
@@ -93,10 +94,6 @@ impl Registrations {
     }
 
     fn put_updated(&mut self, now: Instant, valid: ValidService, origin: Origin, updated: Updated) {
-        if matches!(updated.tag_edits, Some(TagEdits::Single { .. })) {
-            // The catalog may have newer tags, which the write must not undo.
-            self.sync.compare_now(now);
-        }
         let id = valid.service.id.clone();
         self.put_service(now, valid, origin);
         if let Some(service) = self.registry.service_mut(&id) {
