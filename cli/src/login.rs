@@ -1,13 +1,12 @@
 //! `lictor login` and `lictor logout`: exchange a JWT for an ACL token, and delete that token.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use lictor_core::{jwt, log_text, text_file};
-use lictor_runtime::NewFile;
+use lictor_runtime::{NewFile, create_directories};
 
 use crate::acl::key_and_value;
 use crate::client::{Client, Error, Options, go_file_reason};
@@ -130,6 +129,6 @@ fn prepare_sink(path: &Path) -> io::Result<NewFile> {
         Ok(_) => return Err(io::Error::other("it is not a regular file")),
         Err(_) => std::path::absolute(path)?,
     };
-    DirBuilder::new().recursive(true).mode(0o700).create(target.parent().unwrap_or(Path::new("/")))?;
+    create_directories(target.parent().unwrap_or(Path::new("/")))?;
     NewFile::create(&target, 0o600)
 }

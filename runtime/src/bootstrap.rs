@@ -9,8 +9,8 @@ use lictor_core::recovery::bootstrap::{self, Options, Refusal};
 use lictor_core::state_file;
 use lictor_core::store::Store;
 
-use crate::data_dir::{LOCK, create_all, lock};
-use crate::disk::{Files, Quota, create_directory, sync_directory};
+use crate::data_dir::{LOCK, lock};
+use crate::disk::{Files, Quota, create_directories, create_directory, sync_directory};
 use crate::error::StartError;
 use crate::recover::OnDisk;
 use crate::takeover;
@@ -26,7 +26,8 @@ pub fn bootstrap_directory(
     checksum: u64,
     options: Options,
 ) -> Result<(), Refusal<StartError>> {
-    let lock = create_all(path).and_then(|()| lock(path)).map_err(Refusal::Files)?;
+    create_directories(path).map_err(|error| Refusal::Files(error.into()))?;
+    let lock = lock(path).map_err(Refusal::Files)?;
     let ops = bootstrap::prepare(&mut OnDisk::of_server(path), saved, checksum, options)?;
     let record = takeover::record_bootstrap(path).map_err(Refusal::Files)?;
     let mut files = Files::new(path.to_owned(), Quota::default(), lock);

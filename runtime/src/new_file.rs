@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{parent, sync_entries};
+use crate::disk::{parent, sync_name};
 use crate::random::random_seed;
 
 /// A file that appears under its name only once it is complete. Dropping the value earlier removes the file.
@@ -74,11 +74,7 @@ impl NewFile {
     fn publish(self, rename: impl FnOnce(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
         self.file.sync_all()?;
         rename(&self.temporary, &self.target)?;
-        match sync_entries(parent(&self.target)) {
-            // A write-only directory cannot be opened for a sync.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-            synced => synced,
-        }
+        sync_name(&self.target)
     }
 }
 

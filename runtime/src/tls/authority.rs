@@ -3,7 +3,7 @@
 //! Each server has its own authority. The authority's private key is never passed to the engine, so it cannot leak into
 //! a log entry, snapshot or response.
 
-use std::fs;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use rustls::sign::CertifiedKey;
 
 use super::endorsement::ENDORSER;
 use super::{Error, Signer, pem};
+use crate::disk::create_directories;
 use crate::error::describe;
 use crate::new_file::NewFile;
 use crate::random::random_bytes;
@@ -166,7 +167,8 @@ pub(super) fn validity(der: &[u8]) -> Option<Validity> {
 
 /// Atomically writes a file that only its owner can read.
 fn write(folder: &Path, path: &Path, text: &str) -> Result<(), Error> {
-    fs::create_dir_all(folder)
+    create_directories(folder)
+        .map_err(io::Error::from)
         .and_then(|()| NewFile::create(path, 0o600)?.write(text))
         .map_err(|error| pem::content(path, format!("cannot write the file: {}", describe(&error))))
 }
