@@ -1,16 +1,19 @@
-//! Periodically reports the state of the certificates and the audit log to the agent, and logs the resulting warnings
-//! and the datacenter ID.
+//! Periodically reports the state of the certificates, the audit log and the disk to the agent, and logs the resulting
+//! warnings and the datacenter ID.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lictor_core::status::{Condition, Inspection, Kind};
+use lictor_core::status::{Condition, DiskUsage, Inspection, Kind, Level};
 use lictor_runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use uuid::Uuid;
+
+use crate::blocking::unblock;
 
 /// The interval between inspections.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -19,7 +22,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const REMINDER: Duration = Duration::from_hours(24);
 
 /// The conditions that this module logs. The others are logged where they occur, with their causes.
-const LOGGED: [Kind; 9] = [
+const LOGGED: &[Kind] = &[
     Kind::CertificateExpiry,
     Kind::HttpsExpiry,
     Kind::CaExpiry,
@@ -28,7 +31,10 @@ const LOGGED: [Kind; 9] = [
     Kind::SmallServer,
     Kind::GossipPort,
     Kind::ServerPort,
+    Kind::LargePackets,
+    Kind::Clock,
     Kind::HiddenServices,
+    Kind::Inodes,
 ];
 
 /// An inspection, and the agent's conditions after it.
@@ -42,6 +48,10 @@ impl Findings {
     pub(crate) fn count(&self, kind: Kind) -> usize {
         self.conditions.iter().filter(|condition| condition.kind == kind).count()
     }
+
+    pub(crate) fn is_failing(&self, kind: Kind) -> bool {
+        self.conditions.iter().any(|condition| condition.kind == kind && condition.level == Level::Failing)
+    }
 }
 
 /// A handle to the task that inspects the agent. Dropping the handle stops the task.
@@ -52,14 +62,21 @@ pub(crate) struct Inspector {
 
 impl Inspector {
     /// Starts the task. Must be called within a tokio runtime.
-    pub(crate) fn start(agent: Handle, inspect: impl Fn() -> Inspection + Send + 'static) -> Self {
+    pub(crate) fn start(
+        agent: Handle,
+        data_dir: Option<PathBuf>,
+        inspect: impl Fn() -> Inspection + Send + 'static,
+    ) -> Self {
         let (publish, findings) = watch::channel(Findings { inspection: inspect(), conditions: Vec::new() });
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut logged = BTreeMap::new();
             let mut logged_id = None;
+            let mut meter = DiskMeter { data_dir, running: JoinSet::new() };
             loop {
-                let inspection = inspect();
+                let disk = meter.measure().await;
+                let mut inspection = inspect();
+                inspection.disk = disk;
                 let Some(conditions) = agent.report_inspection(inspection.clone()).await else { return };
                 let findings = Findings { inspection, conditions };
                 log(&findings, &mut logged);
@@ -70,6 +87,37 @@ impl Inspector {
         });
         Self { findings, _task: task }
     }
+}
+
+/// Measures the data directory's file system, without letting a hung one stall the inspections.
+struct DiskMeter {
+    data_dir: Option<PathBuf>,
+    /// The measurement that has not returned yet, if there is one.
+    running: JoinSet<Option<DiskUsage>>,
+}
+
+impl DiskMeter {
+    async fn measure(&mut self) -> Option<DiskUsage> {
+        let directory = self.data_dir.clone()?;
+        // A late result is outdated.
+        self.running.try_join_next();
+        if !self.running.is_empty() {
+            return None;
+        }
+        self.running.spawn(unblock(move || disk_usage(&directory)));
+        timeout(PERIOD, self.running.join_next()).await.ok()??.ok()?
+    }
+}
+
+/// Returns the capacity of the file system that holds `directory`, or `None` if the file system does not report it.
+pub(crate) fn disk_usage(directory: &Path) -> Option<DiskUsage> {
+    let system = rustix::fs::statvfs(directory).ok().filter(|system| system.f_blocks > 0)?;
+    Some(DiskUsage {
+        size_bytes: system.f_blocks.saturating_mul(system.f_frsize),
+        free_bytes: system.f_bavail.saturating_mul(system.f_frsize),
+        inodes: system.f_files,
+        free_inodes: system.f_favail,
+    })
 }
 
 /// Logs a new datacenter ID, which the operator needs for a rebuild. Repeats the line, because old logs get deleted.

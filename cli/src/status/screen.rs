@@ -118,6 +118,10 @@ fn without_leader(cluster: &Cluster, voters: &[Voter]) -> String {
             "Enough voters are alive, but a server port does not answer. Writes through this agent are failing."
                 .to_owned()
         }
+        _ if alive >= needed && cluster.warnings.iter().any(|warning| warning.kind == Kind::LargePackets) => {
+            "Enough voters are alive, but large packets between them are lost. Writes through this agent are failing."
+                .to_owned()
+        }
         // Gossip may not have detected a failure yet, or the token may lack permission to see any member.
         _ if alive >= needed || cluster.members.is_empty() => {
             format!("Writes will fail until {needed} of the {all} voters elect a leader.")

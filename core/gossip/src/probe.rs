@@ -209,7 +209,7 @@ impl Gossip {
             self.timers.clear(&Due::Relay(seq));
             return self.send(relay.origin, &[Message::Ack { seq: relay.origin_seq, coordinate }]);
         }
-        if self.rival_answers(seq) || self.recheck_answers(seq) {
+        if self.rival_answers(seq) || self.recheck_answers(seq) || self.size_test_answers(seq) {
             return;
         }
         let Some(probe) = self.probe.as_mut().filter(|probe| probe.seq == seq) else {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `status/own-problems` | After an inspection, an agent reports exactly the problems that the inspection shows. |
 //! | `status/problems-spread` | After the faults, every agent shows exactly the current problems of every member. |
-//! | `status/warnings-end` | After the faults, no agent reports a blocked port, or a catalog problem without a refusal. |
+//! | `status/warnings-end` | After the faults, no agent reports a blocked port, lost packets, or a catalog problem without a refusal. |
 //!
 //! A member whose gossip tags are full may omit problems, but never shows one that it does not have.
 
@@ -38,7 +38,7 @@ pub(crate) struct Status {
 }
 
 /// Returns each kind of problem that a driver can find, with its level if it exists. Certificates must be long-lived.
-fn assess(found: &Inspection) -> [(Kind, Option<Level>); 9] {
+fn assess(found: &Inspection) -> [(Kind, Option<Level>); 10] {
     use Level::{Failing, Warning};
     let expiry = |validity: Option<Validity>| match validity?.not_after {
         end if end <= found.time_of_day + DAY * 7 => Some(Failing),
@@ -55,6 +55,7 @@ fn assess(found: &Inspection) -> [(Kind, Option<Level>); 9] {
         (Kind::Audit, found.is_audit_failing.then_some(Failing)),
         (Kind::AuditRotation, found.is_audit_rotation_failing.then_some(Warning)),
         (Kind::AuditLoss, (found.lost_audit_records > 0).then_some(Warning)),
+        (Kind::Inodes, found.disk.filter(|disk| disk.free_inodes * 20 < disk.inodes).map(|_| Warning)),
     ]
 }
 
@@ -111,7 +112,7 @@ impl Checker for Status {
         let none = Problems::new();
         for (host, agent) in world.agents() {
             let outdated = agent.conditions().iter().find(|condition| match condition.kind {
-                Kind::GossipPort | Kind::ServerPort | Kind::HiddenServices => true,
+                Kind::GossipPort | Kind::ServerPort | Kind::LargePackets | Kind::HiddenServices => true,
                 Kind::CatalogSync => agent.local().sync_failure().is_none(),
                 _ => false,
             });

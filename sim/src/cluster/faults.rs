@@ -7,7 +7,7 @@ use lictor_core::time::Duration;
 
 use super::{Cluster, Disks, MAX_HOSTS, index};
 use crate::kernel::messages::{Filter, MessageType, Treatment};
-use crate::kernel::net::LossyNetwork;
+use crate::kernel::net::{LossyNetwork, Narrow};
 
 /// Maximum additional latency of a delayed packet, in milliseconds.
 const LONGEST_DELAY_MS: u64 = 3_000;
@@ -19,6 +19,7 @@ pub(super) struct NetworkFaults {
     cut: BTreeSet<(usize, usize)>,
     lossy: Option<LossyNetwork>,
     filters: Vec<Filter>,
+    narrow: Vec<Narrow>,
 }
 
 impl Cluster {
@@ -113,6 +114,14 @@ impl Cluster {
         self.drop_messages(host, &[Append, Bootstrap, Forward, Heartbeat, LeaderQuery, PreVote, SnapshotChunk, Vote]);
     }
 
+    /// Drops the messages from a host that exceed a size, as a path with a smaller MTU does.
+    pub fn drop_large_messages(&mut self, host: u64, max_bytes: usize) {
+        let narrow = Narrow { from: index(host), above: max_bytes, loss_ppm: ppm(100), byte: Duration::ZERO };
+        self.world.net.narrow(narrow.clone());
+        self.network.narrow.push(narrow);
+        self.world.disturb();
+    }
+
     fn drop_messages(&mut self, host: u64, messages: &[MessageType]) {
         let host = Some(index(host));
         for &message in messages {
@@ -124,11 +133,14 @@ impl Cluster {
         self.world.disturb();
     }
 
-    /// Restores all links that were cut, and stops dropping gossip and requests.
+    /// Restores all links that were cut, and stops dropping gossip, requests and large messages.
     pub fn heal(&mut self) {
         let now = self.now();
         for filter in std::mem::take(&mut self.network.filters) {
             self.world.net.remove_filter(&filter, now);
+        }
+        for narrow in std::mem::take(&mut self.network.narrow) {
+            self.world.net.widen(&narrow);
         }
 
         let links: Vec<_> = std::mem::take(&mut self.network.cut).into_iter().collect();

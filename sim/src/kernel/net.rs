@@ -196,6 +196,19 @@ impl Net {
         one == other || is_reliable && is_clear(one, other) && is_clear(other, one)
     }
 
+    /// Returns whether a host's large gossip, or the answer to it, may be lost while other gossip arrives.
+    pub(crate) fn may_lose_large_gossip(&self, host: usize) -> bool {
+        /// An upper bound for the size of an answer.
+        const ANSWER_BYTES: usize = 300;
+        let affects_host = |narrow: &Narrow| narrow.from == host || narrow.above < ANSWER_BYTES;
+        let drops_gossip =
+            |filter: &Filter| filter.message == MessageType::Gossip && filter.treatment == Treatment::Drop;
+        self.plan.loss_ppm > 0
+            || self.lossy_phases.iter().any(|phase| phase.loss_ppm > 0)
+            || self.narrow.iter().any(|narrow| narrow.loss_ppm > 0 && affects_host(narrow))
+            || self.filters.iter().any(drops_gossip)
+    }
+
     /// Sends a message of `bytes` bytes, and returns whether and when it arrives.
     pub(crate) fn send(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
         self.send_at(now, now, from, to, bytes)

@@ -1,18 +1,21 @@
 //! Simulates what the production driver learns from its machine: the memory limit, the addresses from a discovery
-//! command, and once a second the state of the certificates and the audit log.
+//! command, and once a second the state of the certificates, the audit log and the disk.
 
 use lictor_core::config::Config;
 use lictor_core::io::Input;
 use lictor_core::rng::Rng;
-use lictor_core::status::{Inspection, Validity};
+use lictor_core::status::{DiskUsage, Inspection, Validity};
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, backups, json, read};
+use crate::check::causes::Causes;
+use crate::check::disk_space::DiskSpace;
 use crate::check::memory::MemoryLimits;
 use crate::check::status::{DAY, Status};
 use crate::check::{CheckOutcome, Checker};
 use crate::fault::upkeep;
+use crate::kernel::disk::{Disk, SECTOR};
 use crate::kernel::host::DISCOVERY_PROGRAM;
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::kernel::{Phase, World};
@@ -101,6 +104,16 @@ fn draw_findings(rng: &mut Rng, time_of_day: Duration) -> Inspection {
     found
 }
 
+/// Measures a disk. A full disk also runs out of inodes.
+fn measure(disk: &Disk) -> DiskUsage {
+    const LARGE_BYTES: u64 = 1 << 30;
+    const INODES: u64 = 100;
+
+    let free_bytes = disk.free_bytes().unwrap_or(LARGE_BYTES);
+    let free_inodes = (free_bytes / SECTOR).min(INODES);
+    DiskUsage { size_bytes: disk.used() + free_bytes, free_bytes, inodes: INODES, free_inodes }
+}
+
 impl Workload for Machines {
     fn name(&self) -> &'static str {
         KEY
@@ -114,7 +127,12 @@ impl Workload for Machines {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(Status::default()), Box::new(MemoryLimits)]
+        vec![
+            Box::new(Status::default()),
+            Box::new(Causes::default()),
+            Box::new(MemoryLimits),
+            Box::new(DiskSpace::default()),
+        ]
     }
 
     fn prepare(&mut self, world: &mut World) -> CheckOutcome {
@@ -151,6 +169,7 @@ impl Workload for Machines {
         // The production driver waits for each result, so inspections do not queue up for a stalled agent.
         if target.agent.is_some() && target.runs_at(world.now()) == world.now() {
             self.findings[host].time_of_day = time_of_day;
+            self.findings[host].disk = Some(measure(&target.disk));
             world.feed(host, Input::Inspection(Box::new(self.findings[host].clone())));
         }
         Ok(())

@@ -91,6 +91,10 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of recent conflicts with agents of other clusters."),
         row(Gauge, "lictor.cluster.blocked_ports", "", |r| one(r.findings.count(status::Kind::GossipPort) + r.findings.count(status::Kind::ServerPort)),
             "Number of this agent's warnings about a blocked gossip or server port."),
+        row(Gauge, "lictor.cluster.lossy_paths", "", |r| of_server(r, r.findings.count(status::Kind::LargePackets)),
+            "Number of servers that receive this server's small packets, but not its large ones."),
+        row(Gauge, "lictor.cluster.wrong_clock", "", |r| one(r.findings.count(status::Kind::Clock)),
+            "1 while this agent's wall clock is more than a minute from the rest of the datacenter, otherwise 0."),
     ]),
     ("Replication", &[
         row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),
@@ -131,12 +135,18 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "lictor.raft.snapshots_total", "event", snapshots,
             "Number of raft snapshots, by `event`: `taken` by this server, `sent` to a follower, or `installed` from \
              a leader."),
-        row(Gauge, "lictor.disk.full", "", |r| of_server(r, r.agent.totals.is_disk_full),
-            "1 while the server cannot write its raft log because the disk is full, otherwise 0."),
+        row(Gauge, "lictor.raft.snapshot_failing", "", |r| of_server(r, r.findings.count(status::Kind::RaftSnapshot)),
+            "1 while the server's disk has no room for a raft snapshot, otherwise 0."),
+        row(Gauge, "lictor.disk.full", "", |r| of_server(r, r.agent.totals.is_disk_full || r.findings.is_failing(status::Kind::WritesRefused)),
+            "1 while the server refuses entries of its raft log for lack of disk space or inodes, otherwise 0."),
         row(Gauge, "lictor.disk.free_bytes", "", |r| maybe(r.disk.map(|disk| disk.free_bytes)),
             "Free space on the file system that contains the data directory."),
         row(Gauge, "lictor.disk.size_bytes", "", |r| maybe(r.disk.map(|disk| disk.size_bytes)),
             "Total size of the file system that contains the data directory."),
+        row(Gauge, "lictor.disk.free_inodes", "", |r| maybe(r.disk.filter(|disk| disk.inodes > 0).map(|disk| disk.free_inodes)),
+            "Number of free inodes on that file system. Absent if it has no such limit."),
+        row(Gauge, "lictor.disk.inodes", "", |r| maybe(r.disk.map(|disk| disk.inodes).filter(|inodes| *inodes > 0)),
+            "Total number of inodes on that file system."),
     ]),
     ("State store (servers only)", &[
         row(Gauge, "consul.state.nodes", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.nodes)),
@@ -583,6 +593,8 @@ pub(super) mod tests {
         assert_eq!(names.len(), all().count(), "two metrics have the same Prometheus name");
         for file in ["guide/monitoring.md", "guide/monitoring/alerts.yml", "guide/monitoring/dashboard.json"] {
             let text = fs::read_to_string(docs(file)).unwrap();
+            assert!(!text.contains("consul_"), "{file} names a metric that `metrics_prefix` renames");
+            let text = text.replace(".+_", "consul_");
             let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
             for word in words.filter(|word| matches!(word.split_once('_'), Some(("consul" | "lictor" | "process", rest)) if !rest.is_empty())) {
                 assert!(names.contains(word.trim_end_matches("_bucket")), "{file} names {word}");

@@ -267,9 +267,13 @@ impl Agent {
     }
 
     fn report_raft_event(&mut self, event: Event) {
-        let leader = if let Event::LeaderChanged { leader, .. } = &event { *leader } else { None };
+        let leader = if let Event::LeaderChanged { leader: Some(id), term } = event { Some((id, term)) } else { None };
         self.cx.notify(Notice::Raft(event));
-        if let Some(name) = leader.and_then(|id| self.membership.view().names.get(&id).cloned()) {
+        // A follower that regains contact learns of the same leader again.
+        if let Some((id, term)) = leader.filter(|(_, term)| *term != self.reported_term)
+            && let Some(name) = self.membership.view().names.get(&id).cloned()
+        {
+            self.reported_term = term;
             self.cx.notify(Notice::Servers(ServerEvent::NewLeader { name }));
         }
     }

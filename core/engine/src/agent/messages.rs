@@ -109,6 +109,11 @@ impl Agent {
                 self.calls.uploads.note_sign_of_life(caller(origin, id));
                 self.hang_up(caller(origin, id));
             }
+            Body::LeaderQuery | Body::LeaderReply(_) if let Some(Signal::Clock(exchange)) = signal => {
+                if !remote {
+                    self.handle_clock(Sender { id: from, address }, knows, *exchange);
+                }
+            }
             Body::LeaderQuery => match signal {
                 Some(Signal::Probe(probe)) => self.calls.probes.push((caller(probe.run_id, probe.up_to), *probe)),
                 Some(Signal::Pull { run_id, call, chunks }) => self.handle_pull(caller(*run_id, *call), chunks),

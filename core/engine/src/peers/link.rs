@@ -70,6 +70,34 @@ pub(crate) enum Signal {
     RemovalQuery(Vec<String>),
     /// Answers a [`RemovalQuery`](Self::RemovalQuery) with the removed members. It replaces a leader reply.
     Removed(Vec<String>),
+    /// Compares two wall clocks. It replaces a leader query, or a server's leader reply.
+    Clock(ClockExchange),
+}
+
+/// A query about the receiver's wall clock, the answer to the receiver's query, or both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClockExchange {
+    pub(crate) query: Option<ClockQuery>,
+    pub(crate) answer: Option<(ClockQuery, ClockReading)>,
+}
+
+/// The origin of a query about a wall clock, which the answer echoes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClockQuery {
+    pub(crate) run_id: u64,
+    /// The sender's monotonic time, in nanoseconds.
+    pub(crate) sent: u64,
+}
+
+/// A reading of an agent's wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClockReading {
+    /// The milliseconds since 1970.
+    pub(crate) time_ms: i64,
+    /// How far the clock is ahead, or 0 unless it counts as wrong.
+    pub(crate) error_ms: i64,
+    /// Whether a majority of the clocks agrees with this one.
+    pub(crate) is_confirmed: bool,
 }
 
 /// The agent of this datacenter at which a request has originated.

@@ -45,6 +45,7 @@ impl Header {
                 | Signal::Relayed(_),
             ) => Protocol::V13,
             Some(Signal::OwnWrite(_) | Signal::RemovalQuery(_) | Signal::Removed(_)) => Protocol::V14,
+            Some(Signal::Clock(_)) => Protocol::V15,
             _ => Protocol::V11,
         }
     }

@@ -20,6 +20,8 @@ pub struct Backups {
     pub failures: Vec<(String, String)>,
     /// Whether a live server has a schedule. A former server's report stays in the pool for days.
     is_scheduled: bool,
+    /// Whether a wrong clock has dated a snapshot or measures its age.
+    pub(super) has_wrong_clock: bool,
 }
 
 impl Backups {
@@ -37,16 +39,20 @@ impl Backups {
         interval.saturating_mul(2)
     }
 
-    /// Returns the urgency of an overdue snapshot, or `None` if none is overdue.
+    /// Returns the urgency of an overdue snapshot, or `None` if none is known to be overdue.
     #[must_use]
     pub fn overdue(&self) -> Option<Level> {
         let delay = self.newest.as_ref()?.0.saturating_sub(Self::max_age(self.interval));
-        (!delay.is_zero()).then_some(Level::failing_if(self.is_scheduled && delay > GRACE))
+        let is_overdue = !delay.is_zero() && !self.has_wrong_clock;
+        is_overdue.then_some(Level::failing_if(self.is_scheduled && delay > GRACE))
     }
 
     /// Describes the newest snapshot in one sentence.
     #[must_use]
     pub fn summary(&self) -> String {
+        if self.has_wrong_clock {
+            return "The age of the last scheduled snapshot is unknown while a clock is wrong.".to_owned();
+        }
         let Some((age, server)) = &self.newest else { return "No scheduled snapshot has been saved yet.".to_owned() };
         let age = duration::format(Duration::from_secs(age.as_secs()));
         format!("The last scheduled snapshot is {age} old, on {server}.")

@@ -7,6 +7,7 @@
 mod backups;
 mod condition;
 mod inspection;
+mod shortage;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -15,8 +16,9 @@ mod warnings;
 
 pub use backups::Backups;
 pub use condition::{Condition, Kind, Level};
-pub(crate) use condition::{advertise, advertises};
-pub use inspection::{Inspection, Validity};
+pub(crate) use condition::{advertise, advertises, loses_large_packets_to};
+pub use inspection::{DiskUsage, Inspection, Validity};
+pub(crate) use shortage::Shortage;
 pub use summary::{Counts, FILTERED, PARTIAL, describe_writes, first_names};
 pub use verdict::Verdict;
 pub(crate) use warnings::NAMED_AGENTS;

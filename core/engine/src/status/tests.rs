@@ -92,6 +92,27 @@ fn overdue_backup_degrades_only_while_a_live_server_has_a_schedule() {
 }
 
 #[test]
+fn backup_is_not_overdue_if_a_wrong_clock_has_dated_it_or_measures_its_age() {
+    let saved = (crate::backup::TAG.to_owned(), format!("3600000,{},", day(0).as_millis()));
+    let unused = (crate::backup::TAG.to_owned(), "3600000,,".to_owned());
+    let late = ("lictor_warn".to_owned(), "8-86400".to_owned());
+    for (wrong, is_overdue) in [("saver", false), ("queried", false), ("follower", true), ("client", true)] {
+        let mut seen = Observations::new(day(1));
+        for (name, report) in
+            [("saver", Some(&saved)), ("follower", Some(&unused)), ("queried", None), ("client", None)]
+        {
+            let tags = report.into_iter().chain((name == wrong).then_some(&late)).cloned().collect();
+            seen.add_member(name, true, &tags);
+        }
+        seen.add_statistics("queried", &[].into());
+
+        let texts = texts(&seen).join("\n");
+        assert!(texts.contains(&format!("The clock of {wrong} is 24 hours behind")), "{texts}");
+        assert_eq!(texts.contains("backup.directory"), is_overdue, "{texts}");
+    }
+}
+
+#[test]
 fn hanging_first_listing_of_backups_fails_until_it_returns() {
     let at = |seconds| Clocks::new(Instant::ZERO + Duration::from_secs(seconds), day(0));
     let mut schedule = Schedule::new("dc1", Duration::from_hours(1), 2, Instant::ZERO);

@@ -119,6 +119,24 @@ pub(crate) enum Signal {
     },
     RemovalQuery(Vec<String>),
     Removed(Vec<String>),
+    /// An addition of protocol 15.
+    Clock {
+        query: Option<ClockQuery>,
+        answer: Option<(ClockQuery, ClockReading)>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ClockQuery {
+    run_id: u64,
+    sent: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ClockReading {
+    time_ms: i64,
+    error_ms: i64,
+    is_confirmed: bool,
 }
 
 /// The members that answer a server's gossip, from protocol 13.

@@ -8,6 +8,7 @@ mod blocked_ports;
 mod bootstrap;
 mod cached;
 mod casualties;
+mod causes;
 mod client_agents;
 mod commits;
 mod copies;

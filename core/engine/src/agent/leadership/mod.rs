@@ -533,7 +533,7 @@ impl LeaderTasks {
         if caught_up && self.upgrade.is_settled() {
             self.token_copies.observe(now, &cx.config, store);
         }
-        self.token_expiry.observe(now, &cx.config, store);
+        self.token_expiry.observe(cx, store);
         self.history.observe(now, store, caught_up);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);

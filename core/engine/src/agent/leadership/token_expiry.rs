@@ -1,7 +1,7 @@
 //! The leader task that deletes expired tokens. An expired token grants no permissions even before it is deleted, and
 //! even if there is no leader (see `authorize/`).
 
-use crate::config::Config;
+use crate::agent::context::Context;
 use crate::state::store::{Command, Store, acl};
 use crate::time::{Duration, Instant};
 
@@ -28,10 +28,13 @@ impl TokenExpiry {
     ///
     /// Ignores tokens that were replicated from the primary datacenter. Replication deletes those copies once the
     /// primary has deleted the originals.
-    pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
-        self.is_secondary = !crate::state::authorize::keeps_tokens(config);
+    pub(super) fn observe(&mut self, cx: &Context, store: &Store) {
+        let now = cx.now;
+        self.is_secondary = !crate::state::authorize::keeps_tokens(&cx.config);
         let next = if self.is_secondary { store.next_local_expiry() } else { store.next_expiry() };
-        self.due = next.zip(config.time_of_day(now)).map(|(expires, time)| {
+        // A deletion is final, so a clock that is ahead of the other servers' clocks must not cause one.
+        let time_of_day = cx.config.time_of_day(now).map(|time| time.saturating_sub(cx.clock_excess));
+        self.due = next.zip(time_of_day).map(|(expires, time)| {
             let wait = expires.saturating_sub(time).min(LONGEST_SLEEP).max(self.not_before.since(now));
             (now + wait, time + wait)
         });

@@ -42,6 +42,7 @@ mod leave;
 mod leaving_members;
 mod lookup_backoff;
 mod networks;
+mod packet_size;
 mod parsed_tags;
 mod past_promises;
 pub(super) mod persisted;

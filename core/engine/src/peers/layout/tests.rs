@@ -140,6 +140,17 @@ fn signals_of_version_13_keep_their_encoding() {
 }
 
 #[test]
+fn signals_of_version_15_keep_their_encoding() {
+    use crate::peers::link::{ClockExchange, ClockQuery, ClockReading, Signal};
+    use crate::peers::wire::encode;
+
+    let query = ClockQuery { run_id: 2, sent: 3 };
+    let reading = ClockReading { time_ms: 4, error_ms: -1, is_confirmed: true };
+    let exchange = ClockExchange { query: Some(query), answer: Some((query, reading)) };
+    assert_eq!(encode(&Signal::Clock(exchange))[..], [13, 1, 2, 3, 1, 2, 3, 8, 1, 1]);
+}
+
+#[test]
 fn signals_of_version_14_keep_their_encoding() {
     use crate::peers::link::{Sender, Signal};
     use crate::peers::wire::encode;
