@@ -1,5 +1,6 @@
 # Prometheus rules for Lictor. They expect a job named "lictor" that scrapes all servers and client agents of one or more
 # datacenters. A target's `datacenter` label, if present, overrides the name that the agent reports.
+# Consul's metrics are selected by the end of their names, so the rules work with any `telemetry.metrics_prefix`.
 # The rules depend on the recorded series above them, so keep them in one group and in this order.
 groups:
   - name: lictor
@@ -9,7 +10,8 @@ groups:
       - record: lictor:server_has_leader
         expr: |
           max by (job, instance, datacenter) (
-            (lictor_raft_has_leader{datacenter=""} unless up == 0) + ignoring (datacenter) group_right 0 * consul_members_servers
+            (lictor_raft_has_leader{datacenter=""} unless up == 0) + ignoring (datacenter) group_right
+            0 * group without () ({__name__=~".+_members_servers"})
             or ignoring (datacenter) (lictor_raft_has_leader unless up == 0)
           )
       # 1 if any server of the datacenter knows a leader, -1 for a retired datacenter, otherwise 0.
@@ -21,7 +23,7 @@ groups:
           or -1 * group by (job, datacenter) (lictor:retired_datacenter)
           or 0 * group by (job, datacenter) (last_over_time(lictor:datacenter_has_leader[7d]) >= 0)
           or 0 * group by (job, datacenter) (
-            up{job="lictor", datacenter!=""} or on (job, instance) consul_members_servers{job="lictor"}
+            up{job="lictor", datacenter!=""} or on (job, instance) {__name__=~".+_members_servers", job="lictor"}
           )
       # A full disk or an expired certificate can stop the scrapes, so these two series keep their last value meanwhile.
       - record: lictor:disk_free_ratio
@@ -61,7 +63,8 @@ groups:
           summary: "{{ $labels.instance }} has no leader, so writes sent to it fail"
       - alert: LictorServerUnhealthy
         # Aggregate: only the leader exports this metric, and the leader may change while the alert is pending.
-        expr: group by (job, datacenter) (lictor:server_has_leader and on (job, instance) consul_autopilot_healthy == 0)
+        expr: |
+          group by (job, datacenter) (lictor:server_has_leader and on (job, instance) {__name__=~".+_autopilot_healthy"} == 0)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -82,6 +85,24 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} free disk space"
+      - alert: LictorInodesAlmostFull
+        expr: lictor_disk_free_inodes / lictor_disk_inodes < 0.05 and lictor_disk_free_inodes < 100000
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} free inodes"
+      - alert: LictorDiskFull
+        expr: lictor_disk_full == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its raft log for lack of disk space or inodes"
+      - alert: LictorRaftSnapshotFailing
+        expr: lictor_raft_snapshot_failing == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has no room for a raft snapshot, so it will fill up"
       - alert: LictorStorageQuotaAlmostFull
         expr: lictor_store_quota_used_ratio >= 0.8 < 0.95
         labels: { severity: warning }
@@ -154,6 +175,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} reports a blocked port. Run lictor status there for its address."
+      - alert: LictorLargePacketsLost
+        expr: lictor_cluster_lossy_paths > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Large packets from {{ $labels.instance }} do not reach another server. Run lictor status, and check the MTU."
+      - alert: LictorClockWrong
+        expr: lictor_cluster_wrong_clock == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is more than a minute from the rest of its datacenter"
       - alert: LictorDatacenterUnreachable
         expr: lictor_wan_unreachable_datacenters > 0
         for: 2m
