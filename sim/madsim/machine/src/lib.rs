@@ -7,7 +7,7 @@
 //! A simulation has process-wide state, so a process runs only one. It needs `--cfg madsim` and x86-64 Linux. Otherwise,
 //! this crate has only the stand-ins, which are then the original crates.
 //!
-//! Unsafe code is confined to `kernel/overrides.rs` and one function of `kernel/thread.rs`.
+//! Unsafe code is confined to `kernel/overrides.rs`, the stand-in for `ioctl` and one function of `kernel/thread.rs`.
 
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 mod kernel;
@@ -17,6 +17,8 @@ pub mod stand_ins;
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 pub use kernel::{
     Observer,
+    deletion::Deletion,
+    disk::Shortage,
     host::{Hardware, Host},
     net, run, task, time, trace,
 };

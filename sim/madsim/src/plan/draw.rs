@@ -49,6 +49,25 @@ impl Plan {
             self.faults.push(Fault { at, length, kind });
             at += random.millis(if is_routine { 2_000 } else { 50 }..=longest_gap);
         }
+        if !is_routine {
+            self.draw_deletions(&mut Random::new(self.seed, "deletions"));
+        }
+    }
+
+    /// Adds up to two deletions. Some hit all servers at once, like a cleanup job that runs on every machine.
+    fn draw_deletions(&mut self, random: &mut Random) {
+        for _ in 0..random.below(3) {
+            let kind = if random.one_in(3) { Kind::DeleteDirectory } else { Kind::DeleteFiles };
+            let at = random.millis(0..=self.duration.as_millis() as usize - 1);
+            let length = random.millis(1_500..=8_000);
+            let targets = match random.below(3) {
+                0 => vec![Target::Leader],
+                1 => vec![Target::Host(random.below(self.servers))],
+                _ => (0..self.servers).map(Target::Host).collect(),
+            };
+            self.faults.extend(targets.into_iter().map(|target| Fault { at, length, kind: kind(target) }));
+        }
+        self.faults.sort_by_key(|fault| fault.at);
     }
 
     fn draw_target(&self, random: &mut Random) -> Target {
@@ -110,6 +129,6 @@ mod tests {
         let plans: Vec<Plan> = (0..100).map(|seed| Plan::draw(seed, Scenario::MIXED, None)).collect();
         let faults: BTreeSet<&str> = plans.iter().flat_map(|plan| &plan.faults).map(|fault| fault.kind.key()).collect();
         let workloads: BTreeSet<&Workload> = plans.iter().flat_map(|plan| &plan.workloads).collect();
-        assert_eq!((faults.len(), workloads.len()), (12, Workload::ALL.len()), "{faults:?} {workloads:?}");
+        assert_eq!((faults.len(), workloads.len()), (14, Workload::ALL.len()), "{faults:?} {workloads:?}");
     }
 }

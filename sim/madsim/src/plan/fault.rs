@@ -17,7 +17,13 @@ const SHARED: [&str; 9] =
 type Constructor = fn(Target) -> Kind;
 
 /// The faults that only this program has.
-const OWN: [(&str, Constructor); 3] = [("stop", Kind::Stop), ("reload", Kind::Reload), ("short_io", Kind::ShortIo)];
+const OWN: [(&str, Constructor); 5] = [
+    ("stop", Kind::Stop),
+    ("reload", Kind::Reload),
+    ("short_io", Kind::ShortIo),
+    ("delete_files", Kind::DeleteFiles),
+    ("delete_directory", Kind::DeleteDirectory),
+];
 
 /// The defaults of `at` and `for`, as in `lictor-sim`.
 const DEFAULT_AT: Duration = Duration::from_secs(2);
@@ -55,6 +61,10 @@ pub(crate) enum Kind {
     Reload(Target),
     /// Reads and writes that transfer only some of their bytes.
     ShortIo(Target),
+    /// The deletion of a running server's log or snapshots.
+    DeleteFiles(Target),
+    /// The loss of a running server's data directory.
+    DeleteDirectory(Target),
 }
 
 /// The serde form of a fault of `lictor-sim`.
@@ -216,6 +226,8 @@ impl Kind {
             Self::Stop(_) => "stop",
             Self::Reload(_) => "reload",
             Self::ShortIo(_) => "short_io",
+            Self::DeleteFiles(_) => "delete_files",
+            Self::DeleteDirectory(_) => "delete_directory",
         }
     }
 
@@ -230,6 +242,8 @@ impl Kind {
             | Self::GracefulRestart(target)
             | Self::Stop(target)
             | Self::Reload(target)
+            | Self::DeleteFiles(target)
+            | Self::DeleteDirectory(target)
             | Self::ShortIo(target) => Some(target),
             Self::Partition(Cut::Clients) => Some(Target::Leader),
             Self::PowerLoss | Self::Partition(_) | Self::Weather(_) => None,

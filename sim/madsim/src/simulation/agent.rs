@@ -28,6 +28,12 @@ pub(super) struct Agent {
     pub(super) isolations: Spells,
     pub(super) full_disks: Spells,
     pub(super) short_io: Spells,
+    /// The periods after a deletion in which the server's memory may hold the only copy of its data.
+    pub(super) deletions: Spells,
+    /// Those of the deletions that have taken the whole data directory.
+    pub(super) lost_directories: Spells,
+    /// The time by which the running process must have noticed the loss of its data directory, once it has passed.
+    pub(super) knows_loss_since: Cell<Option<Duration>>,
     /// The abusers that may use up the memory for large responses.
     pub(super) slow_readers: Spells,
     /// The abusers that hold as many busy connections as they can get.
@@ -71,6 +77,9 @@ impl Agent {
             isolations: Spells::default(),
             full_disks: Spells::default(),
             short_io: Spells::default(),
+            deletions: Spells::default(),
+            lost_directories: Spells::default(),
+            knows_loss_since: Cell::default(),
             slow_readers: Spells::default(),
             hoarders: Spells::default(),
             hanging_checks: Spells::default(),

@@ -46,6 +46,11 @@ impl Calm {
         self.calm_since.get().is_some_and(|since| since <= start)
     }
 
+    /// Returns whether no disturbance or routine operation has begun or ended after `start`.
+    pub(super) fn is_unchanged_since(&self, start: Duration) -> bool {
+        self.changed_at.get() <= start
+    }
+
     /// Returns the time since which nothing has kept the cluster from recovering, if it has not settled yet.
     pub(super) fn recovering_since(&self) -> Option<Duration> {
         (self.active.get() == 0 && !self.is_settled.get()).then(|| self.changed_at.get())

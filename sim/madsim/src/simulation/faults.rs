@@ -4,32 +4,23 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lictor_machine::net;
 use lictor_machine::time::{elapsed, sleep};
+use lictor_machine::{Shortage, net};
 use lictor_sim::fault::Target;
 use lictor_sim::fault::network::Cut;
 
 use super::agent::Agent;
+use super::lifecycle::{POLL, RELOAD, RESTART, STOP, end_by_signal, keep_down};
 use super::run::Run;
-use super::{operator, settings};
+use super::{files, operator, settings};
 use crate::plan::{Fault, Kind};
 use crate::random::Random;
-
-/// The signals of `systemctl restart`, `systemctl stop` and `systemctl reload`.
-const RESTART: i32 = 40;
-const STOP: i32 = libc::SIGTERM;
-const RELOAD: i32 = libc::SIGHUP;
-
-/// How long an agent may take to exit after a signal. This covers the timeout of a leave.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest time that a restarting agent may be down without disturbing its clients.
 const ROUTINE_DOWNTIME: Duration = Duration::from_secs(1);
 
 /// The share of reads and writes that `short_io` cuts short, in parts per million.
 const SHORT_IO_PPM: u32 = 300_000;
-
-const POLL: Duration = Duration::from_millis(5);
 
 /// Waits for the start of the plan's fault with this number, and keeps the fault up until its end.
 pub(super) async fn inject(run: Rc<Run>, number: usize) {
@@ -42,7 +33,8 @@ pub(super) async fn inject(run: Rc<Run>, number: usize) {
     };
 
     let name = agent.map_or("", |agent| &agent.name);
-    if let Some(obstacle) = agent.and_then(|agent| obstacle(&fault.kind, agent)) {
+    let affected = agent.map_or(&run.agents[..], std::slice::from_ref);
+    if let Some(obstacle) = affected.iter().find_map(|agent| obstacle(&fault.kind, agent)) {
         run.recorder.note(name, format_args!("fault {fault} is skipped, because {obstacle}"));
         return run.recorder.update(|totals| totals.skipped_faults += 1);
     }
@@ -52,17 +44,28 @@ pub(super) async fn inject(run: Rc<Run>, number: usize) {
 
     let length = fault.length.min(run.plan.duration - fault.at);
     match agent {
-        Some(agent) if !matches!(fault.kind, Kind::Partition(_)) => hit_agent(&run, fault, agent, length).await,
+        Some(agent) if !matches!(fault.kind, Kind::Partition(_)) => hit_agent(&run, fault, agent, length, random).await,
         _ => hit_cluster(&run, fault, agent, length, random).await,
     }
 }
 
 /// Returns the reason why a fault cannot affect an agent now, if there is one.
 fn obstacle(kind: &Kind, agent: &Agent) -> Option<&'static str> {
-    let needs_signal = matches!(kind, Kind::GracefulRestart(_) | Kind::Stop(_) | Kind::Reload(_));
+    let deletes = matches!(kind, Kind::DeleteFiles(_) | Kind::DeleteDirectory(_));
+    let stops = matches!(kind, Kind::GracefulRestart(_) | Kind::Stop(_));
+    let prevents_repair = matches!(kind, Kind::Crash(_) | Kind::PowerCut(_) | Kind::PowerLoss | Kind::FullDisk(_));
+    let destroys_data =
+        (deletes || prevents_repair) && agent.deletions.is_active() || stops && agent.lost_directories.is_active();
+    let needs_signal = deletes || stops || matches!(kind, Kind::Reload(_));
     let needs_process = needs_signal || matches!(kind, Kind::Crash(_) | Kind::PowerCut(_) | Kind::Pause(_));
     if needs_process && !agent.host.is_running() {
         Some("the agent is down")
+    } else if destroys_data {
+        Some("a server has deleted files, and may hold its data only in memory")
+    } else if deletes && !agent.is_server {
+        Some("the agent is not a server")
+    } else if deletes && agent.full_disks.is_active() {
+        Some("the disk is full")
     } else if needs_signal && (agent.outages.is_active() || !agent.host.is_ready()) {
         Some("the agent is starting, reloading or stopping")
     } else {
@@ -92,11 +95,12 @@ async fn resolve<'a>(run: &'a Rc<Run>, target: Target, kind: &Kind, random: &mut
     random.pick(&best)
 }
 
-async fn hit_agent(run: &Run, fault: &Fault, agent: &Agent, length: Duration) {
+async fn hit_agent(run: &Rc<Run>, fault: &Fault, agent: &Agent, length: Duration, random: &mut Random) {
     let host = agent.host;
     match fault.kind {
         Kind::Reload(_) => reload(run, agent),
         Kind::GracefulRestart(_) => restart(run, agent, length).await,
+        Kind::DeleteDirectory(_) => files::delete_directory(run, agent, length, random).await,
         Kind::ShortIo(_) => {
             let spell = agent.short_io.begin();
             host.set_short_io(SHORT_IO_PPM);
@@ -106,17 +110,18 @@ async fn hit_agent(run: &Run, fault: &Fault, agent: &Agent, length: Duration) {
         }
         _ => {
             let _disturbance = run.calm.disturb();
-            disturb_agent(run, &fault.kind, agent, length).await;
+            disturb_agent(run, &fault.kind, agent, length, random).await;
         }
     }
 }
 
-async fn disturb_agent(run: &Run, kind: &Kind, agent: &Agent, length: Duration) {
+async fn disturb_agent(run: &Run, kind: &Kind, agent: &Agent, length: Duration, random: &mut Random) {
     let host = agent.host;
     match kind {
         Kind::Crash(_) => keep_down(agent, async { host.kill() }, length).await,
         Kind::PowerCut(_) => keep_down(agent, async { host.power_off() }, length).await,
         Kind::Stop(_) => keep_down(agent, end_by_signal(run, agent, STOP), length).await,
+        Kind::DeleteFiles(_) => files::delete_files(run, agent, length, random).await,
         Kind::Pause(_) => {
             let spell = agent.pauses.begin();
             host.set_paused(true);
@@ -126,10 +131,13 @@ async fn disturb_agent(run: &Run, kind: &Kind, agent: &Agent, length: Duration) 
         }
         Kind::FullDisk(_) => {
             let spell = agent.full_disks.begin();
-            host.set_disk_full(true);
+            let blocks = !random.one_in(4);
+            host.set_shortage(Shortage { blocks, inodes: !blocks || random.one_in(2) });
             sleep(length).await;
             drop(spell);
-            host.set_disk_full(agent.full_disks.is_active());
+            if !agent.full_disks.is_active() {
+                host.set_shortage(Shortage::default());
+            }
         }
         other => unreachable!("`{}` should not be a disturbance of one agent", other.key()),
     }
@@ -181,30 +189,6 @@ fn blocks(run: &Run, cut: &Cut, target: Option<&Agent>, from: &Agent, to: &Agent
         Cut::Ring => ![1, count - 1].contains(&from.number.abs_diff(to.number)),
         Cut::Clients => run.plan.servers > 1 && (is_hit(from) && !to.is_server || is_hit(to) && !from.is_server),
     }
-}
-
-/// Ends an agent with `end`, and starts it after `downtime`, unless another fault still keeps it down.
-async fn keep_down(agent: &Agent, end: impl Future<Output = ()>, downtime: Duration) {
-    let spell = agent.outages.begin();
-    end.await;
-    sleep(downtime).await;
-    drop(spell);
-    if !agent.outages.is_active() {
-        agent.start();
-    }
-}
-
-/// Sends a signal, and checks that the agent exits in time.
-async fn end_by_signal(run: &Run, agent: &Agent, signal: i32) {
-    agent.host.signal(signal);
-    let mut waited = Duration::ZERO;
-    while agent.host.is_running() && waited < EXIT_TIMEOUT {
-        sleep(POLL).await;
-        waited += if agent.pauses.is_active() { Duration::ZERO } else { POLL };
-    }
-    run.require("agent/stops", !agent.host.is_running(), || {
-        format!("{} still runs {EXIT_TIMEOUT:?} after signal {signal}", agent.name)
-    });
 }
 
 async fn restart(run: &Run, agent: &Agent, downtime: Duration) {

@@ -1,6 +1,6 @@
 //! One run: it starts the agents, lets the clients and the faults loose, and checks that the cluster recovers.
 //!
-//! Everything here observes the agents from outside, through their sockets, their console and their exit status.
+//! Everything here observes the agents from outside, through their sockets, their files, their console and their exit status.
 //!
 //! | file | subject |
 //! |---|---|
@@ -8,7 +8,8 @@
 //! | `recorder.rs`, `watchdog.rs` | events, totals, and the end of the run |
 //! | `agent.rs`, `settings.rs`, `certificates.rs` | the agents' hosts and files |
 //! | `operator.rs` | the set-up, the supervision and the test for recovery |
-//! | `faults.rs`, `calm.rs` | faults, and the periods without any |
+//! | `faults.rs`, `lifecycle.rs`, `calm.rs` | faults, their restarts, and the periods without any |
+//! | `files.rs` | the faults that delete files, and the rules about files |
 //! | `http.rs`, `client.rs` | HTTP connections, and the rule that requests succeed in calm periods |
 //! | `workloads/` | the clients and their rules |
 
@@ -17,7 +18,9 @@ mod calm;
 mod certificates;
 mod client;
 mod faults;
+mod files;
 mod http;
+mod lifecycle;
 mod operator;
 mod recorder;
 mod run;
@@ -66,6 +69,7 @@ async fn conduct(run: Rc<Run>) {
     spawn_local(watchdog::beat());
     operator::set_up(&run).await;
     spawn_local(operator::watch_recovery(Rc::clone(&run)));
+    spawn_local(files::watch(Rc::clone(&run)));
 
     run.recorder.start_clock();
     let clients = workloads::start(&run);

@@ -3,6 +3,7 @@
 //! Changes take effect at once, like those in a page cache. A sync only removes them from the log. A power loss undoes
 //! the logged changes, and then repeats a random part of them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -11,14 +12,20 @@ use std::sync::Arc;
 
 use lictor_base::rng::Rng;
 
-/// The directory that keeps replaced and removed files until their removal is durable.
-const TRASH: &str = "trash";
-
 /// The name of a host's temporary directory.
 pub(crate) const TEMPORARY: &str = "tmp";
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
+
+/// What a disk has run out of.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Shortage {
+    /// Whether a file can only fill its last block.
+    pub blocks: bool,
+    /// Whether no file can be created.
+    pub inodes: bool,
+}
 
 /// A change that a power loss can undo.
 pub(crate) enum Change {
@@ -26,8 +33,10 @@ pub(crate) enum Change {
     Write { file: Arc<File>, offset: u64, old: Vec<u8>, old_length: u64, new: Vec<u8> },
     /// The file's length was set. `cut` holds the bytes beyond the new length.
     Resize { file: Arc<File>, old_length: u64, new_length: u64, cut: Vec<u8> },
-    /// A file was created, renamed from `from`, or removed. `previous` is in the trash, and had the name `name`.
-    Name { name: PathBuf, from: Option<PathBuf>, previous: Option<PathBuf> },
+    /// A file was created, renamed from `from`, or removed. `previous` had the name `name`.
+    Name { name: PathBuf, from: Option<PathBuf>, previous: Option<File> },
+    /// A directory was created. Losing it loses everything in it, even synced files.
+    Directory { name: PathBuf },
 }
 
 struct Logged {
@@ -40,7 +49,10 @@ struct Logged {
 
 pub(crate) struct Disk {
     pub(crate) root: PathBuf,
-    pub(crate) is_full: bool,
+    pub(crate) shortage: Shortage,
+    /// The files and directories that were deleted from outside, by inode. They stay open, so no inode is reused.
+    pub(crate) deleted: BTreeMap<u64, Arc<File>>,
+    pub(crate) changes_of_deleted: u64,
     unsynced: Vec<Logged>,
 }
 
@@ -48,8 +60,13 @@ impl Disk {
     pub(crate) fn create(name: &str) -> io::Result<Self> {
         let root = PathBuf::from(name);
         fs::create_dir_all(root.join(TEMPORARY))?;
-        fs::create_dir_all(TRASH)?;
-        Ok(Self { root, is_full: false, unsynced: Vec::new() })
+        Ok(Self {
+            root,
+            shortage: Shortage::default(),
+            deleted: BTreeMap::new(),
+            changes_of_deleted: 0,
+            unsynced: Vec::new(),
+        })
     }
 
     /// Returns whether `path` is on this disk. No process can create a symbolic link, so the text of the path decides.
@@ -58,42 +75,45 @@ impl Disk {
     }
 
     pub(crate) fn log(&mut self, id: u64, inode: u64, change: Change) {
+        self.changes_of_deleted += u64::from(self.deleted.contains_key(&inode));
         self.unsynced.push(Logged { id, inode, change });
     }
 
     /// Makes the changes of a file or directory durable, if they began before the ID `before`.
     pub(crate) fn sync(&mut self, inode: u64, before: u64) {
-        for synced in self.unsynced.extract_if(.., |logged| logged.inode == inode && logged.id < before) {
-            if let Change::Name { previous: Some(previous), .. } = synced.change {
-                // The whole directory is removed after the run.
-                let _ = fs::remove_file(previous);
-            }
-        }
+        self.unsynced.retain(|logged| logged.inode != inode || logged.id >= before);
+    }
+
+    /// Makes all changes of names durable, as a commit of the journal does.
+    pub(crate) fn sync_names(&mut self) {
+        self.unsynced.retain(|logged| !logged.change.is_of_name());
     }
 
     pub(crate) fn lose_power(&mut self, rng: &mut Rng) -> io::Result<()> {
-        let log = std::mem::take(&mut self.unsynced);
+        let unsynced = self.unsynced.drain(..).map(|logged| logged.change);
+        let (names, data): (Vec<_>, Vec<_>) = unsynced.partition(Change::is_of_name);
 
-        // A journal commits the changes of names in order, so the oldest ones survive.
-        let kept_names = rng.below(log.len() as u64 + 1) as usize;
-        for (place, logged) in log.iter().enumerate().rev() {
-            if place >= kept_names || !matches!(logged.change, Change::Name { .. }) {
-                logged.change.undo()?;
-            }
-        }
-
+        data.iter().rev().try_for_each(Change::undo)?;
         let survives = rng.one_in(2);
         let is_torn = rng.one_in(2);
-        for logged in log.iter().filter(|_| survives) {
+        for change in data.iter().filter(|_| survives) {
             if rng.one_in(2) {
-                logged.change.repeat(|| !is_torn || rng.one_in(2))?;
+                change.repeat(|| !is_torn || rng.one_in(2))?;
             }
         }
-        Ok(())
+
+        // A journal commits the changes of names in order, so the oldest ones survive. They are undone last, because a
+        // removed file returns as a copy.
+        let kept_names = rng.below(names.len() as u64 + 1) as usize;
+        names[kept_names..].iter().rev().try_for_each(Change::undo)
     }
 }
 
 impl Change {
+    const fn is_of_name(&self) -> bool {
+        matches!(self, Self::Name { .. } | Self::Directory { .. })
+    }
+
     fn undo(&self) -> io::Result<()> {
         match self {
             Self::Write { file, offset, old, old_length, .. } => {
@@ -110,8 +130,9 @@ impl Change {
                     Some(from) => fs::rename(name, from),
                     None => fs::remove_file(name),
                 };
-                previous.as_ref().map_or(Ok(()), |previous| fs::rename(previous, name))
+                previous.as_ref().map_or(Ok(()), |previous| restore(previous, name))
             }
+            Self::Directory { name } => fs::remove_dir_all(name),
         }
     }
 
@@ -132,15 +153,18 @@ impl Change {
                 Ok(())
             }
             Self::Resize { file, new_length, .. } => file.set_len(*new_length),
-            Self::Name { .. } => Ok(()),
+            Self::Name { .. } | Self::Directory { .. } => Ok(()),
         }
     }
 }
 
-/// Links the file at `path` into the trash under the number `id`. Returns the link, or `None` if there is no file.
-pub(crate) fn keep_in_trash(path: &Path, id: u64) -> Option<PathBuf> {
-    let link = Path::new(TRASH).join(id.to_string());
-    fs::hard_link(path, &link).ok().map(|()| link)
+/// Gives the name `name` to a copy of an open file. Keeping a second link to the file instead would show in its link count.
+pub(crate) fn restore(file: &File, name: &Path) -> io::Result<()> {
+    let mut bytes = vec![0; file.metadata()?.len() as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    // Writing to a file that has the name would also change its other links.
+    let _ = fs::remove_file(name);
+    fs::write(name, bytes)
 }
 
 /// Returns the inode of the directory that holds `path`.

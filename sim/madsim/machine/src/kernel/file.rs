@@ -9,9 +9,12 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt as _, OpenOptionsExt
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use crate::kernel::disk::{self, Change};
+use crate::kernel::disk::{self, Change, Shortage};
 use crate::kernel::process::Pid;
 use crate::kernel::{thread, world};
+
+/// The unit in which files get space. This is the smallest size that ext4 uses, so that many writes cross its boundary.
+pub(crate) const BLOCK_BYTES: u64 = 1024;
 
 /// Returns `path` if the running process may read it.
 fn readable(path: &impl AsRef<Path>) -> io::Result<&Path> {
@@ -29,9 +32,24 @@ pub(crate) fn writable(path: &impl AsRef<Path>) -> &Path {
     path
 }
 
-fn check_space() -> io::Result<()> {
-    let is_full = world::with(|world| world.here().disk.is_full);
-    if is_full { Err(io::Error::from_raw_os_error(libc::ENOSPC)) } else { Ok(()) }
+/// Returns what the disk of the running process has run out of.
+pub(crate) fn shortage() -> Shortage {
+    world::with(|world| world.here().disk.shortage)
+}
+
+fn no_space() -> io::Error {
+    io::Error::from_raw_os_error(libc::ENOSPC)
+}
+
+/// Fails if no file can be created at `path` for lack of inodes. As on Linux, a missing directory takes precedence.
+fn check_inodes(path: &Path) -> io::Result<()> {
+    disk::parent_inode(path)?;
+    if shortage().inodes { Err(no_space()) } else { Ok(()) }
+}
+
+/// Returns the length up to which a file of `length` bytes can grow.
+fn max_length(length: u64) -> u64 {
+    if shortage().blocks { length.next_multiple_of(BLOCK_BYTES) } else { u64::MAX }
 }
 
 fn log(inode: u64, change: Change) {
@@ -43,7 +61,7 @@ fn log(inode: u64, change: Change) {
 
 /// Calls `change`, which gives the name `name` to another file or to none, and logs the change.
 fn change_name<T>(name: &Path, from: Option<&Path>, change: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let previous = disk::keep_in_trash(name, world::with(world::World::next_id));
+    let previous = real::File::open(name).ok();
     let result = change()?;
     log(disk::parent_inode(name)?, Change::Name { name: name.to_owned(), from: from.map(Path::to_owned), previous });
     Ok(result)
@@ -93,6 +111,10 @@ pub(crate) mod functions {
         File::create(path)?.write_all(bytes.as_ref())
     }
 
+    pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
+        DirBuilder::new().create(path)
+    }
+
     pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
         DirBuilder::new().recursive(true).create(path)
     }
@@ -114,29 +136,50 @@ pub(crate) mod functions {
     }
 }
 
-/// The options of a new directory, which is durable at once.
+/// The options of a new directory, which becomes durable with a sync of its parent.
 #[derive(Debug)]
-pub struct DirBuilder(real::DirBuilder);
+pub struct DirBuilder {
+    one_level: real::DirBuilder,
+    is_recursive: bool,
+}
 
 #[expect(missing_docs, clippy::new_without_default, reason = "the methods are those of the original")]
 impl DirBuilder {
     pub fn new() -> Self {
-        Self(real::DirBuilder::new())
+        Self { one_level: real::DirBuilder::new(), is_recursive: false }
     }
 
     pub fn recursive(&mut self, is_recursive: bool) -> &mut Self {
-        self.0.recursive(is_recursive);
+        self.is_recursive = is_recursive;
         self
     }
 
     pub fn create(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        self.0.create(writable(&path))
+        let path = writable(&path);
+        if self.is_recursive && path.is_dir() {
+            return Ok(());
+        }
+        if self.is_recursive
+            && let Some(parent) = path.parent()
+        {
+            self.create(parent)?;
+        }
+        if !path.exists() {
+            check_inodes(path)?;
+            // Unlike an empty file, a directory needs a block.
+            if shortage().blocks {
+                return Err(no_space());
+            }
+        }
+        self.one_level.create(path)?;
+        log(disk::parent_inode(path)?, Change::Directory { name: path.to_owned() });
+        Ok(())
     }
 }
 
 impl DirBuilderExt for DirBuilder {
     fn mode(&mut self, mode: u32) -> &mut Self {
-        self.0.mode(mode);
+        self.one_level.mode(mode);
         self
     }
 }
@@ -179,6 +222,9 @@ impl OpenOptions {
         options.create(self.creates).create_new(self.creates_new).mode(self.mode.unwrap_or(0o666));
 
         let is_new = (self.creates || self.creates_new) && !path.exists();
+        if is_new {
+            check_inodes(path)?;
+        }
         let opened = if is_new { change_name(path, None, || options.open(path)) } else { options.open(path) }?;
         let file = File::register(descriptor, opened, self.appends);
         if self.truncates {
@@ -248,8 +294,11 @@ impl File {
     }
 
     pub fn set_len(&self, new_length: u64) -> io::Result<()> {
-        let (file, metadata) = self.prepare_change(new_length)?;
+        let (file, metadata) = self.prepare_change()?;
         let old_length = metadata.len();
+        if new_length > max_length(old_length) {
+            return Err(no_space());
+        }
         let mut cut = vec![0; old_length.saturating_sub(new_length) as usize];
         file.read_exact_at(&mut cut, new_length)?;
         self.real().set_len(new_length)?;
@@ -288,6 +337,7 @@ impl File {
     pub(crate) fn unnamed(directory: &Path) -> io::Result<Self> {
         let descriptor = world::with(world::World::next_descriptor)?;
         let path = writable(&directory).join(format!(".unnamed-{descriptor}"));
+        check_inodes(&path)?;
         let file = real::File::options().read(true).write(true).create_new(true).open(&path)?;
         real::remove_file(path)?;
         Ok(Self::register(descriptor, file, false))
@@ -297,12 +347,9 @@ impl File {
         world::with(|world| Arc::clone(&world.processes[self.pid.0].files[&self.descriptor]))
     }
 
-    /// Returns the handle for undoing a change, and the file's metadata. Fails if the file cannot grow to `length`.
-    fn prepare_change(&self, length: u64) -> io::Result<(Arc<real::File>, Metadata)> {
+    /// Returns the handle for undoing a change, and the file's metadata.
+    fn prepare_change(&self) -> io::Result<(Arc<real::File>, Metadata)> {
         let metadata = self.metadata()?;
-        if length > metadata.len() {
-            check_space()?;
-        }
         if self.for_undo.get().is_none() {
             let path = format!("/proc/self/fd/{}", self.real().as_raw_fd());
             let _ = self.for_undo.set(Arc::new(real::File::options().read(true).write(true).open(path)?));
@@ -334,10 +381,18 @@ impl FileExt for File {
         const PAGE_BYTES: u64 = 4096;
         let short = world::with(|world| world.transfer_length(bytes.len())) as u64;
         let end = (offset + short).next_multiple_of(PAGE_BYTES).min(offset + bytes.len() as u64);
-        let new = bytes[..(end - offset) as usize].to_vec();
 
-        let (file, metadata) = self.prepare_change(end)?;
+        // On a full disk, a write ends with the file's last block, and only the next write fails.
+        let (file, metadata) = self.prepare_change()?;
         let old_length = metadata.len();
+        let end = end.min(max_length(old_length));
+        if bytes.is_empty() {
+            return Ok(0);
+        } else if end <= offset {
+            return Err(no_space());
+        }
+
+        let new = bytes[..(end - offset) as usize].to_vec();
         let mut old = vec![0; end.min(old_length).saturating_sub(offset) as usize];
         file.read_exact_at(&mut old, offset)?;
         self.real().write_all_at(&new, offset)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 
-use crate::kernel::disk::Disk;
+use crate::kernel::disk::{Disk, Shortage};
 use crate::kernel::net::SocketId;
 use crate::kernel::process::{self, Pid};
 use crate::kernel::{thread, world};
@@ -170,9 +170,9 @@ impl Host {
         if is_paused { Handle::current().pause(node) } else { Handle::current().resume(node) }
     }
 
-    /// Sets whether files cannot grow.
-    pub fn set_disk_full(self, is_full: bool) {
-        self.with(|host| host.disk.is_full = is_full);
+    /// Sets what the host's disk has run out of.
+    pub fn set_shortage(self, shortage: Shortage) {
+        self.with(|host| host.disk.shortage = shortage);
     }
 
     /// Sets the probability that a read or write of a socket or file is short, in parts per million.

@@ -4,13 +4,15 @@
 //! |---|---|
 //! | `world.rs` | the state, the queue of events and the trace |
 //! | `host.rs`, `process.rs` | hosts and their faults, processes and their signals |
-//! | `task.rs`, `runtime.rs`, `time.rs` | tokio's tasks, runtimes and timers |
+//! | `task.rs`, `budget.rs`, `runtime.rs`, `time.rs` | tokio's tasks, their budget, runtimes and timers |
 //! | `thread.rs`, `locks.rs`, `channel.rs` | blocking threads, and what they wait for |
 //! | `net/` | TCP and UDP |
-//! | `disk.rs`, `file.rs` | files, and their state after a power loss |
+//! | `disk.rs`, `file.rs`, `deletion.rs` | files, and their state after a power loss or a deletion |
 //! | `log.rs`, `overrides.rs` | the global state of `tracing` and of libc |
 
+mod budget;
 pub(crate) mod channel;
+pub(crate) mod deletion;
 pub(crate) mod disk;
 pub(crate) mod file;
 pub(crate) mod host;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::kernel::task::{self, AbortHandle, JoinHandle};
-use crate::kernel::{thread, time};
+use crate::kernel::{budget, thread, time};
 
 thread_local! {
     /// The runtime of the running task or thread.
@@ -75,7 +75,7 @@ impl Handle {
 
     /// Starts a task.
     pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> JoinHandle<F::Output> {
-        let task = task::spawn_in(Some(self.clone()), future);
+        let task = task::spawn_in(Some(self.clone()), budget::limit(future));
         self.adopt(task.abort_handle());
         task
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use corosensei::stack::DefaultStack;
 use corosensei::{CoroutineResult, Yielder};
 use tokio::sync::Notify;
+use tokio::task::coop::unconstrained;
 
 use crate::kernel::{task, time, world};
 
@@ -116,7 +117,8 @@ pub(crate) fn may_block() -> bool {
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     let Some(running) = RUNNING.with_borrow(Clone::clone) else {
-        return match future.poll(&mut Context::from_waker(Waker::noop())) {
+        // A blocking call does not depend on its task's budget.
+        return match pin!(unconstrained(future)).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(output) => output,
             Poll::Pending => world::unsimulated("a blocking wait in an async task"),
         };

@@ -8,6 +8,7 @@ use std::{fmt, io};
 
 use madsim::time::TimeHandle;
 use pin_project_lite::pin_project;
+use tokio::task::coop;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::kernel::world::{self, Event, EventKey};
@@ -98,7 +99,9 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let unit = ready!(coop::poll_proceed(cx));
         if elapsed() >= self.due {
+            unit.made_progress();
             return Poll::Ready(());
         }
         if !self.queued.as_ref().is_some_and(|(_, waker)| waker.will_wake(cx.waker())) {
@@ -158,10 +161,15 @@ impl<F: Future> Future for Timeout<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
+        let had_budget = coop::has_budget_remaining();
         if let Poll::Ready(output) = this.future.poll(cx) {
             return Poll::Ready(Ok(output));
         }
-        Pin::new(this.limit).poll(cx).map(|()| Err(Elapsed))
+
+        // As in tokio, a future that always spends the whole budget still times out.
+        let expiry =
+            if had_budget { pin!(coop::unconstrained(this.limit)).poll(cx) } else { Pin::new(this.limit).poll(cx) };
+        expiry.map(|()| Err(Elapsed))
     }
 }
 

@@ -16,10 +16,10 @@ pub mod fs {
     use std::num::NonZeroU64;
     use std::path::Path;
 
-    pub use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, Stat, StatFs, StatVfs};
+    pub use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, Stat, StatFs, StatVfs, StatVfsMountFlags};
     use rustix::io::{Errno, Result};
 
-    use crate::kernel::file::File;
+    use crate::kernel::file::{self, BLOCK_BYTES, File};
 
     stubs! {
         "fs":
@@ -52,9 +52,28 @@ pub mod fs {
         Err(Errno::NOSYS)
     }
 
-    /// Fails like [`statfs`].
-    pub fn statvfs(_: impl AsRef<Path>) -> Result<StatVfs> {
-        Err(Errno::NOSYS)
+    /// Describes a large disk that is half empty, except for what it has run out of.
+    pub fn statvfs(path: impl AsRef<Path>) -> Result<StatVfs> {
+        const BLOCKS: u64 = (64 << 30) / BLOCK_BYTES;
+        const INODES: u64 = 4 << 20;
+
+        file::functions::metadata(path).map_err(|_| Errno::NOENT)?;
+        let shortage = file::shortage();
+        let free_blocks = if shortage.blocks { 0 } else { BLOCKS / 2 };
+        let free_inodes = if shortage.inodes { 0 } else { INODES / 2 };
+        Ok(StatVfs {
+            f_bsize: BLOCK_BYTES,
+            f_frsize: BLOCK_BYTES,
+            f_blocks: BLOCKS,
+            f_bfree: free_blocks,
+            f_bavail: free_blocks,
+            f_files: INODES,
+            f_ffree: free_inodes,
+            f_favail: free_inodes,
+            f_fsid: 0,
+            f_flag: StatVfsMountFlags::empty(),
+            f_namemax: 255,
+        })
     }
 }
 
@@ -68,7 +87,7 @@ pub mod io {
     }
 
     pub fn write(stream: &TcpStream, bytes: &[u8]) -> std::io::Result<usize> {
-        stream.try_write(bytes)
+        stream.write_directly(bytes)
     }
 }
 

@@ -23,6 +23,7 @@ use serde_json::json;
 use super::{Task, any_agent, watches};
 use crate::random::Random;
 use crate::simulation::client::{Client, Failure};
+use crate::simulation::files;
 use crate::simulation::http::{Request, Response};
 use crate::simulation::run::Run;
 
@@ -182,7 +183,9 @@ async fn work(mut own: KeyClient, mut random: Random) {
 
 async fn add_to_ledger(client: &mut Client, agent: usize, key: String) {
     let start = elapsed();
-    if client.call(agent, &Request::put(format!("/v1/kv/{key}"), "")).await.is_ok() {
+    let is_acknowledged = client.call(agent, &Request::put(format!("/v1/kv/{key}"), "")).await.is_ok();
+    files::check_write(&client.run, start, is_acknowledged);
+    if is_acknowledged {
         client.run.keys.borrow_mut().ledger.push((key, start, elapsed()));
     }
 }
