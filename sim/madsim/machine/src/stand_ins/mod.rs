@@ -37,7 +37,7 @@ pub mod socket2 {
     use crate::kernel::net::tcp::StdListener;
     use crate::kernel::net::udp::StdUdpSocket;
 
-    /// The options of a socket. Only the timeouts have an effect.
+    /// The options of a socket.
     pub struct SockRef<'a>(&'a Descriptor);
 
     impl<'a, S: AsRef<Descriptor>> From<&'a S> for SockRef<'a> {
@@ -55,8 +55,22 @@ pub mod socket2 {
     }
 
     impl SockRef<'_> {
-        without_effect!(listen(i32), set_tcp_nodelay(bool), set_tcp_notsent_lowat(u32));
-        without_effect!(set_recv_buffer_size(usize), set_send_buffer_size(usize));
+        without_effect!(set_tcp_nodelay(bool), set_recv_buffer_size(usize));
+
+        /// Changes the backlog. A negative one means the maximum.
+        pub fn listen(&self, backlog: i32) -> Result<()> {
+            self.0.set_backlog(backlog.try_into().unwrap_or(usize::MAX))
+        }
+
+        pub fn set_send_buffer_size(&self, bytes: usize) -> Result<()> {
+            self.0.set_send_buffer_size(bytes);
+            Ok(())
+        }
+
+        pub fn set_tcp_notsent_lowat(&self, bytes: u32) -> Result<()> {
+            self.0.set_unsent_limit(bytes as usize);
+            Ok(())
+        }
 
         pub fn set_tcp_keepalive(&self, keepalive: &TcpKeepalive) -> Result<()> {
             self.0.set_keepalive(keepalive.0);

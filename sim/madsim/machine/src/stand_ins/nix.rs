@@ -23,9 +23,24 @@ pub mod ifaddrs {
 }
 
 pub mod libc {
-    pub use nix::libc::{IPPROTO_TCP, TCP_INFO, in_pktinfo, in6_pktinfo};
+    pub use nix::libc::{IPPROTO_TCP, Ioctl, TCP_INFO, TIOCOUTQ, in_pktinfo, in6_pktinfo};
     // Only for the code that `getsockopt_impl!` generates, which the stand-in for `getsockopt` never calls.
     pub use nix::libc::{c_int, c_void, getsockopt};
+
+    /// Stores the number of bytes that a connection's peer has not acknowledged. Any other request ends the run.
+    ///
+    /// # Safety
+    /// `bytes` must be valid for a write.
+    #[expect(unsafe_code, reason = "the original returns its result through a pointer")]
+    pub unsafe fn ioctl(socket: c_int, request: Ioctl, bytes: *mut c_int) -> c_int {
+        if request != TIOCOUTQ {
+            crate::kernel::world::unsimulated("libc::ioctl");
+        }
+        let queued = crate::kernel::net::tcp::queued_bytes(socket).try_into().expect("a send buffer should be small");
+        // SAFETY: the caller guarantees that the pointer is valid.
+        unsafe { bytes.write(queued) };
+        0
+    }
 
     /// # Safety
     /// This function is safe, but has the signature of the original.
@@ -53,7 +68,7 @@ pub mod sys {
             ControlMessage, ControlMessageOwned, GetSockOpt, MsgFlags, SockaddrStorage, sockopt,
         };
 
-        use crate::kernel::net::udp;
+        use crate::kernel::net::{TcpStream, udp};
 
         pub struct RecvMsg<S> {
             pub bytes: usize,
@@ -71,9 +86,9 @@ pub mod sys {
             Ok(())
         }
 
-        /// Fails, because `TCP_INFO` is not simulated. The agent treats it as optional.
-        pub const fn getsockopt<S, O: GetSockOpt>(_: &S, _: O) -> Result<O::Val> {
-            Err(Errno::ENOPROTOOPT)
+        /// Returns the first five fields of `TCP_INFO`, which is the only option that the agent reads.
+        pub fn getsockopt<O: GetSockOpt<Val = [u8; 5]>>(stream: &TcpStream, _: O) -> Result<O::Val> {
+            Ok(stream.0.tcp_counters())
         }
 
         pub fn recvmsg<S: From<SocketAddr>>(
@@ -94,7 +109,8 @@ pub mod sys {
             to: Option<&SockaddrStorage>,
         ) -> Result<usize> {
             let to = to.and_then(SockaddrStorage::as_sockaddr_in).ok_or(Errno::EDESTADDRREQ)?;
-            Ok(udp::send_to(socket, bytes, SocketAddr::from(*to)))
+            let sent = udp::send_to(socket, bytes, SocketAddr::from(*to));
+            sent.map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
         }
     }
 }

@@ -119,7 +119,7 @@ pub mod net {
 
 pub mod os {
     pub mod fd {
-        pub use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+        pub use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
     }
 
     pub mod linux {

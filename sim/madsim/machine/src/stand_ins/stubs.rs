@@ -94,6 +94,12 @@ impl UnixStream {
     }
 }
 
+impl std::os::fd::AsRawFd for UnixStream {
+    fn as_raw_fd(&self) -> std::os::fd::RawFd {
+        match *self {}
+    }
+}
+
 impl AsyncRead for UnixStream {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         match *self {}

@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use lictor_machine::time::{elapsed, sleep, timeout};
 
 use super::{NOTICES_CLOSE, any_agent, rest, slow_readers};
+use crate::plan::Workload;
 use crate::random::Random;
 use crate::simulation::agent::Agent;
 use crate::simulation::client::Client;
@@ -134,8 +135,9 @@ fn check_admitted(run: &Run, agent: &Agent, start: Duration, admitted: usize, wa
     // An address may take three quarters of the limit, but it displaces only an address with more connections.
     let share = run.plan.driver.open_files as usize / 10;
     // The slow readers have the hoarder's address.
-    let taken = if agent.slow_readers.has_held_since(start) { slow_readers::MAX_CONNECTIONS } else { 0 };
-    let fair = wanted.min(share.saturating_sub(taken));
+    let unread = if agent.slow_readers.has_held_since(start) { slow_readers::MAX_CONNECTIONS } else { 0 };
+    let downloads = usize::from(run.plan.workloads.contains(&Workload::SlowReaders));
+    let fair = wanted.min(share.saturating_sub(unread + downloads));
     if run.calm.has_lasted_since(start) && !run.has_restart_since(start) {
         let is_lowered =
             agent.has_recursors.get() && agent.limit_lowered_at.get() < Some(start.saturating_sub(PATIENCE));

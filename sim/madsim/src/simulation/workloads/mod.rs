@@ -1,6 +1,7 @@
 //! The clients. Each makes random requests until the run is over, and checks its own rules.
 
 mod connections;
+mod downloads;
 mod keys;
 mod locks;
 mod probes;
@@ -34,7 +35,11 @@ type Task = Pin<Box<dyn Future<Output = ()>>>;
 /// Returns the writes that must precede the workloads.
 pub(super) fn initial_data(run: &Run) -> Vec<Request> {
     let needs_large_data = [Workload::Watches, Workload::SlowReaders].iter().any(|it| run.plan.workloads.contains(it));
-    if needs_large_data { watches::initial_data() } else { Vec::new() }
+    let mut writes = if needs_large_data { watches::initial_data() } else { Vec::new() };
+    if run.plan.workloads.contains(&Workload::SlowReaders) {
+        writes.push(downloads::initial_data());
+    }
+    writes
 }
 
 /// Starts the plan's workloads on their hosts. The future completes when all have finished.
@@ -54,7 +59,10 @@ pub(super) fn start(run: &Rc<Run>) -> impl Future<Output = ()> + use<> {
             Workload::Probes => clients.extend(one(|run, random| Box::pin(probes::monitor(run, random)))),
             Workload::Leaks => clients.extend(one(|run, random| Box::pin(connections::leak(run, random)))),
             Workload::Hoarders => abusers.extend(one(|run, random| Box::pin(connections::hoard(run, random)))),
-            Workload::SlowReaders => abusers.extend(one(|run, random| Box::pin(slow_readers::abuse(run, random)))),
+            Workload::SlowReaders => {
+                abusers.extend(one(|run, random| Box::pin(slow_readers::abuse(run, random))));
+                abusers.extend(one(|run, random| Box::pin(downloads::download(run, random))));
+            }
         }
     }
 

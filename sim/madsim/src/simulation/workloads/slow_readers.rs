@@ -1,16 +1,13 @@
-//! An abuser who asks for large responses, and reads them slowly or never. `http/served` checks that small requests are
+//! An abuser who asks for large responses, and never reads them. `http/served` checks that small requests are
 //! still served, and that large ones fail only with the documented status.
 //!
-//! - `limits/serves-slow-reader`: a client that keeps reading gets its whole response.
-//! - `limits/drops-stalled-reader`: a client that reads nothing loses its connection.
 //! - `limits/returns-memory`: afterwards, each agent can send a response that needs much of its budget.
 
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join;
-use lictor_machine::time::{elapsed, sleep, timeout};
+use lictor_machine::time::{sleep, timeout};
 use serde_json::{Value, json};
 
 use super::{NOTICES_CLOSE, any_agent, rest, watches};
@@ -20,11 +17,11 @@ use crate::simulation::client::Client;
 use crate::simulation::http::{Connection, Request};
 use crate::simulation::run::Run;
 
-/// The number of copies of the large value in the largest response, of about 2 MiB.
-const MAX_COPIES: usize = 24;
+/// The number of copies of the large value in the largest response, of about 4 MiB.
+const MAX_COPIES: usize = 48;
 
-/// The most connections that the abuser holds at once. It reads from one of them.
-pub(super) const MAX_CONNECTIONS: usize = 30;
+/// The most connections that the abuser holds at once.
+pub(super) const MAX_CONNECTIONS: usize = 29;
 
 /// The time after which an agent has dropped a stalled reader: 10 s of waiting for memory, 30 s of stall, and a margin.
 const DROPPED_AFTER: Duration = Duration::from_secs(45);
@@ -33,7 +30,7 @@ const DROPPED_AFTER: Duration = Duration::from_secs(45);
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Returns a read of `copies` copies of the large value. Requests with different numbers share no response.
-fn large_read(copies: usize, number: usize) -> Request {
+pub(super) fn large_read(copies: usize, number: usize) -> Request {
     let mut operations = vec![watches::read_constant(); copies];
     operations.push(json!({ "KV": { "Verb": "get-tree", "Key": format!("app/nothing/{number}") } }));
     Request::put_json("/v1/txn", &Value::from(operations)).read_only().large()
@@ -55,40 +52,16 @@ pub(super) async fn abuse(run: Rc<Run>, mut random: Random) {
         }
         let agent = &run.agents[any_agent(&run, &mut random)];
         let _spell = agent.slow_readers.begin();
-        join(read_slowly(&run, agent), stall(&run, agent, &mut random)).await;
+        stall(&run, agent, &mut random).await;
         sleep(NOTICES_CLOSE).await;
-    }
-}
-
-async fn read_slowly(run: &Run, agent: &Agent) {
-    let start = elapsed();
-    let read = async {
-        let mut connection = ask(run, agent, &large_read(4, 0)).await?;
-        connection.read_head().await?;
-        while connection.read_part().await?.is_some() {
-            sleep(Duration::from_millis(200)).await;
-        }
-        Ok(())
-    };
-    let ended: io::Result<()> = timeout(DROPPED_AFTER, read).await.unwrap_or(Ok(()));
-    if run.calm.has_lasted_since(start)
-        && !agent.restarts.has_held_since(start)
-        && !agent.hoarders.has_held_since(start)
-    {
-        let error = ended.err().map(|error| error.to_string());
-        run.require("limits/serves-slow-reader", error.is_none(), || {
-            format!("{} has cut off a client that kept reading: {}", agent.name, error.unwrap_or_default())
-        });
     }
 }
 
 /// Asks for responses of mixed sizes until they exceed a small agent's budget, and reads none.
 async fn stall(run: &Run, agent: &Agent, random: &mut Random) {
-    let start = elapsed();
-    let Ok(mut first) = ask(run, agent, &large_read(MAX_COPIES, 1)).await else { return };
     let mut stalled = Vec::new();
-    let mut copies_left = random.pick(&[30, 150, 150]);
-    for number in 2..MAX_CONNECTIONS {
+    let mut copies_left = random.pick(&[50, 190, 190]);
+    for number in 1..=MAX_CONNECTIONS {
         let copies = (copies_left / 3).clamp(1, MAX_COPIES);
         copies_left = copies_left.saturating_sub(copies);
         stalled.push(ask(run, agent, &large_read(copies, number)).await);
@@ -96,18 +69,6 @@ async fn stall(run: &Run, agent: &Agent, random: &mut Random) {
         sleep(random.millis(0..=100)).await;
     }
     rest(run, random.pick(&[5, 20, 25, 45].map(Duration::from_secs))).await;
-
-    let fits_window = run.plan.driver.window_kib > 1_024;
-    if elapsed() - start >= DROPPED_AFTER && run.calm.has_lasted_since(start) && !fits_window {
-        let read = async {
-            let head = first.read_head().await?;
-            first.read_body(head).await
-        };
-        let is_served = matches!(timeout(PATIENCE, read).await, Ok(Ok(response)) if response.status == 200);
-        run.require("limits/drops-stalled-reader", !is_served, || {
-            format!("{} has kept a large response for {DROPPED_AFTER:?}, although its client read nothing", agent.name)
-        });
-    }
 }
 
 pub(super) async fn check_returned(run: &Rc<Run>) {

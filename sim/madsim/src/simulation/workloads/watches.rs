@@ -19,7 +19,7 @@ use crate::simulation::http::{Request, Response};
 use crate::simulation::run::Run;
 
 /// The size of a large value. Its JSON exceeds 64 KiB.
-const LARGE_BYTES: usize = 66 << 10;
+pub(super) const LARGE_BYTES: usize = 66 << 10;
 
 /// A large key and a large service that never change.
 pub(super) const CONSTANT_KEY: &str = "app/constant";

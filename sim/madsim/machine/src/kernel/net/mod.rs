@@ -3,12 +3,16 @@
 //! | file | subject |
 //! |---|---|
 //! | `descriptor.rs` | a process's reference to a socket, and systemd's descriptor store |
+//! | `port.rs` | binding, the accept backlog and `TIME_WAIT` |
 //! | `stream.rs` | the life of a TCP connection |
+//! | `send_buffer.rs` | a connection's send buffer, and its peer's window |
 //! | `tcp.rs`, `udp.rs` | the types of `std::net` and `tokio::net` |
 //! | `address.rs` | addresses as text |
 
 mod address;
 pub(crate) mod descriptor;
+mod port;
+mod send_buffer;
 mod stream;
 pub(crate) mod tcp;
 pub(crate) mod udp;
@@ -20,6 +24,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 pub use address::ToSocketAddrs;
+use port::ClosedPort;
+pub use send_buffer::MAX_SEND_BUFFER_BYTES;
 use stream::Stream;
 pub use tcp::{TcpListener, TcpStream};
 pub use udp::UdpSocket;
@@ -38,7 +44,7 @@ pub struct Conditions {
     pub latency: Duration,
     /// The probability that a packet between two hosts is lost, in parts per million.
     pub loss_ppm: u32,
-    /// The number of bytes that a TCP sender can be ahead of the reading process.
+    /// The size of the receive buffer of each new TCP connection.
     pub window: usize,
 }
 
@@ -81,6 +87,8 @@ pub(crate) struct Network {
     sockets: BTreeMap<SocketId, Socket>,
     /// The listeners and the UDP sockets, by port.
     bound: BTreeMap<(Host, Protocol, u16), Vec<SocketId>>,
+    /// The times until which closed connections keep their ports.
+    time_wait: BTreeMap<ClosedPort, Duration>,
     /// The sockets that have a real descriptor as their name, by its inode.
     named: BTreeMap<u64, SocketId>,
 }
@@ -90,6 +98,8 @@ struct Socket {
     local: SocketAddr,
     /// The number of descriptors, queues and stores that keep the socket open.
     references: u32,
+    /// The value of `SO_REUSEADDR`.
+    reuses_address: bool,
     /// The tasks that wait for any change of the socket.
     waiters: Vec<Waker>,
     kind: Kind,
@@ -97,8 +107,8 @@ struct Socket {
 
 enum Kind {
     Udp { peer: Option<SocketAddr>, inbox: VecDeque<(SocketAddr, Vec<u8>)> },
-    Listener { pending: VecDeque<SocketId> },
-    Stream(Stream),
+    Listener { pending: VecDeque<SocketId>, backlog: usize },
+    Stream(Box<Stream>),
 }
 
 /// Something that arrives at a socket, or one of its timers.
@@ -128,6 +138,11 @@ impl Network {
     pub(crate) fn forget(&mut self, host: Host) {
         self.sockets.retain(|_, socket| socket.host != host);
         self.bound.retain(|(owner, ..), _| *owner != host);
+        self.time_wait.retain(|port, _| port.host != host);
+    }
+
+    fn is_cut(&self, from: Host, to: Host) -> bool {
+        self.cuts.get(&(from, to)).is_some_and(|cuts| *cuts > 0)
     }
 
     /// Returns the socket on `host` that receives the packets for `address`.
@@ -155,7 +170,7 @@ impl World {
 
     /// Draws whether a packet arrives.
     fn delivers(&mut self, from: Host, to: Host) -> bool {
-        let is_cut = self.network.cuts.get(&(from, to)).is_some_and(|cuts| *cuts > 0);
+        let is_cut = self.network.is_cut(from, to);
         from == to || self.hosts[to.0].is_powered && !is_cut && !self.chance(self.network.conditions.loss_ppm)
     }
 
@@ -211,24 +226,9 @@ impl World {
     /// Adds a socket with one reference.
     fn add_socket(&mut self, host: Host, local: SocketAddr, kind: Kind) -> SocketId {
         let id = SocketId(self.next_id());
-        self.network.sockets.insert(id, Socket { host, local, references: 1, waiters: Vec::new(), kind });
+        let socket = Socket { host, local, references: 1, reuses_address: false, waiters: Vec::new(), kind };
+        self.network.sockets.insert(id, socket);
         id
-    }
-
-    /// Adds a listener or a UDP socket to the host of the running process.
-    fn bind(&mut self, protocol: Protocol, address: SocketAddr) -> io::Result<SocketId> {
-        let host = self.own_host();
-        let local = self.local_address(address)?;
-        if self.network.receiver(host, protocol, local).is_some() {
-            return Err(error(libc::EADDRINUSE));
-        }
-        let kind = match protocol {
-            Protocol::Tcp => Kind::Listener { pending: VecDeque::new() },
-            Protocol::Udp => Kind::Udp { peer: None, inbox: VecDeque::new() },
-        };
-        let id = self.add_socket(host, local, kind);
-        self.network.bound.entry((host, protocol, local.port())).or_default().push(id);
-        Ok(id)
     }
 
     /// Drops a reference to a socket, and closes the socket if that was the last one.
@@ -241,7 +241,7 @@ impl World {
         }
         let (protocol, pending) = match &mut socket.kind {
             Kind::Stream(_) => return self.close_stream(id, false),
-            Kind::Listener { pending } => (Protocol::Tcp, std::mem::take(pending)),
+            Kind::Listener { pending, .. } => (Protocol::Tcp, std::mem::take(pending)),
             Kind::Udp { .. } => (Protocol::Udp, VecDeque::new()),
         };
         let port = (socket.host, protocol, socket.local.port());

@@ -6,12 +6,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::task::Poll;
+use std::time::Duration;
 
 use tokio::io::Interest;
 
 use super::descriptor::{Descriptor, socket_types};
-use super::{Kind, Packet, Protocol, Socket, SocketId, ToSocketAddrs, error, source_ip};
-use crate::kernel::world;
+use super::{Kind, Packet, Socket, SocketId, ToSocketAddrs, error, source_ip};
+use crate::kernel::{time, world};
+
+/// The largest payload of a datagram in IPv4.
+const MAX_PAYLOAD_BYTES: usize = 65_507;
+
+/// The time after which a full send buffer has room again.
+const DRAIN_TIME: Duration = Duration::from_millis(1);
 
 socket_types! {
     /// A UDP socket that has not been passed to tokio.
@@ -21,17 +28,32 @@ socket_types! {
 }
 
 /// Sends a datagram from the socket with the raw descriptor `socket`.
-pub(crate) fn send_to(socket: RawFd, bytes: &[u8], to: SocketAddr) -> usize {
+///
+/// The sender learns of half of the losses. On a cut link, the send fails with `ENETUNREACH`, as if the route were gone.
+/// On a lossy link, it may also fail with `EAGAIN`, as if the send buffer were full.
+pub(crate) fn send_to(socket: RawFd, bytes: &[u8], to: SocketAddr) -> io::Result<usize> {
+    if to.is_ipv6() {
+        return Err(error(libc::EAFNOSUPPORT));
+    }
+    if bytes.len() > MAX_PAYLOAD_BYTES {
+        return Err(error(libc::EMSGSIZE));
+    }
     let id = SocketId(socket as u64);
     world::with(|world| {
         world.record(id.0, bytes);
         let &mut Socket { host, local, .. } = world.socket(id);
         let from = SocketAddr::new(source_ip(host, to), local.port());
-        if let Some(receiver) = world.host_at(host, to).filter(|receiver| world.delivers(host, *receiver)) {
+        let Some(receiver) = world.host_at(host, to).filter(|receiver| world.hosts[receiver.0].is_powered) else {
+            return Ok(bytes.len());
+        };
+        if world.delivers(host, receiver) {
             world.send(Packet::Datagram { host: receiver, from, to, bytes: bytes.to_vec() });
+        } else if world.rng.one_in(2) {
+            let lacks_route = world.network.is_cut(host, receiver) || world.rng.one_in(2);
+            return Err(error(if lacks_route { libc::ENETUNREACH } else { libc::EAGAIN }));
         }
-    });
-    bytes.len()
+        Ok(bytes.len())
+    })
 }
 
 /// Takes a datagram from the socket with the raw descriptor `socket`. Returns its length and its sender.
@@ -47,7 +69,7 @@ pub(crate) fn try_receive(socket: RawFd, buffer: &mut [u8]) -> io::Result<(usize
 }
 
 impl Descriptor {
-    fn raw(&self) -> RawFd {
+    pub(super) fn raw(&self) -> RawFd {
         self.socket.0.try_into().expect("a run should have fewer than 2^31 events")
     }
 
@@ -69,7 +91,7 @@ impl Descriptor {
 impl StdUdpSocket {
     pub fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
         let address = address.to_address()?;
-        Descriptor::new(|world| world.bind(Protocol::Udp, address)).map(Self)
+        Descriptor::new(|world| world.bind_udp(address)).map(Self)
     }
 
     pub fn connect(&self, peer: impl ToSocketAddrs) -> io::Result<()> {
@@ -77,7 +99,7 @@ impl StdUdpSocket {
     }
 
     pub fn send_to(&self, bytes: &[u8], to: impl ToSocketAddrs) -> io::Result<usize> {
-        Ok(send_to(self.0.raw(), bytes, to.to_address()?))
+        send_to(self.0.raw(), bytes, to.to_address()?)
     }
 }
 
@@ -99,7 +121,8 @@ impl UdpSocket {
             Kind::Udp { peer, .. } => peer,
             _ => None,
         });
-        Ok(send_to(self.0.raw(), bytes, peer.ok_or_else(|| error(libc::EDESTADDRREQ))?))
+        let peer = peer.ok_or_else(|| error(libc::EDESTADDRREQ))?;
+        self.async_io(Interest::WRITABLE, || send_to(self.0.raw(), bytes, peer)).await
     }
 
     pub async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
@@ -129,8 +152,13 @@ impl UdpSocket {
     }
 
     pub async fn async_io<T>(&self, interest: Interest, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        self.ready(interest).await?;
-        work()
+        loop {
+            self.ready(interest).await?;
+            match work() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => time::sleep(DRAIN_TIME).await,
+                result => return result,
+            }
+        }
     }
 }
 
