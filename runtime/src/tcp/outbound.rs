@@ -44,6 +44,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCEPTED_AFTER: Duration = Duration::from_secs(2);
 const BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The maximum backoff while no connection comes about. Such an attempt costs the peer nothing.
+const MAX_BACKOFF_UNCONNECTED: Duration = Duration::from_millis(250);
 
 /// The minimum interval between two scans for closed lanes (per-peer queues). A scan visits every lane and runs on the
 /// agent's thread.
@@ -316,7 +318,11 @@ async fn keep_connected(link: &Link) {
             continue;
         }
         let begun = Instant::now();
+        let mut longest = MAX_BACKOFF;
         if let Err(failure) = connect_and_send(link).await {
+            if matches!(&failure, Failure::Lost(error) if is_unconnected(error)) {
+                longest = MAX_BACKOFF_UNCONNECTED;
+            }
             // After a failure, the queued messages are stale and are dropped. Their senders retry if needed. After a
             // clean close, the messages are kept, because the peer may accept a new connection.
             let unsent = if matches!(failure, Failure::Closed) { Vec::new() } else { queue.clear() };
@@ -342,9 +348,15 @@ async fn keep_connected(link: &Link) {
         }
         // Reset the backoff only after a long-lived connection. Otherwise a peer that accepts and immediately closes
         // would be retried in a tight loop.
-        backoff = if begun.elapsed() > MAX_BACKOFF { BACKOFF } else { (backoff * 2).min(MAX_BACKOFF) };
+        backoff = if begun.elapsed() > MAX_BACKOFF { BACKOFF } else { (backoff * 2).min(longest) };
         tokio::time::sleep(backoff).await;
     }
+}
+
+/// Returns whether an error means that the attempt has not reached the peer's process.
+fn is_unconnected(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
+    matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable)
 }
 
 /// Opens a TCP connection to a peer and sets its socket options.

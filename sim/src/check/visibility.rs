@@ -67,13 +67,13 @@ struct Followed {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
+pub(super) enum Key {
     Service(String),
     Check(String),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Row {
+pub(super) enum Row {
     Service(Service),
     /// A check without its output.
     Check(Check),
@@ -86,14 +86,14 @@ fn local_row(local: &Registrations, key: &Key) -> Option<Row> {
     }
 }
 
-fn local_rows(local: &Registrations) -> BTreeMap<Key, Row> {
+pub(super) fn local_rows(local: &Registrations) -> BTreeMap<Key, Row> {
     let services = local.services().map(|service| Key::Service(service.id.clone()));
     let checks = local.checks().map(|check| Key::Check(check.id.clone()));
     services.chain(checks).filter_map(|key| local_row(local, &key).map(|row| (key, row))).collect()
 }
 
 /// Returns whether the catalog has a row, as far as all protocol versions store it.
-fn shows(state: &State, node: &str, key: &Key, row: Option<&Row>) -> bool {
+pub(super) fn shows(state: &State, node: &str, key: &Key, row: Option<&Row>) -> bool {
     match (key, row) {
         (Key::Service(id), None) => state.service(node, id).is_none(),
         (Key::Check(id), None) => state.check(node, id).is_none(),

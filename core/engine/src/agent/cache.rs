@@ -390,7 +390,7 @@ impl ReadCache {
         let entry = self.entry_mut(id);
         if entry.cached.is_some() {
             outcomes.extend(entry.release(|| Outcome::Block));
-            let retry_at = entry.back_off(cx, rng);
+            let retry_at = entry.back_off(cx, rng, error);
             self.due.set(id, retry_at);
         } else {
             outcomes.extend(entry.release(failed));

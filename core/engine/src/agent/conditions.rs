@@ -157,6 +157,8 @@ impl Agent {
 
     /// Adds the reasons for which this agent refuses writes.
     fn add_refusals(&mut self, conditions: &mut Vec<Condition>) {
+        let quota = self.quota().filter(|quota| quota.is_enforced);
+        let quota_left = quota.map_or(u64::MAX, |quota| quota.bytes.saturating_sub(self.store.size_bounds().charged()));
         let refusals = &mut self.diagnosis.refusals;
         let largest = self.cx.config.limits.value_bytes.max(refusals.entry_bytes);
         if self.raft.is_leader() && !self.storage.has_space(largest) {
@@ -164,7 +166,7 @@ impl Agent {
         } else {
             refusals.forget(Shortage::LogSpace);
         }
-        if is_reported(conditions, Shortage::Quota) {
+        if quota_left > refusals.quota_left || is_reported(conditions, Shortage::Quota) {
             refusals.forget(Shortage::Quota);
         }
 

@@ -1,6 +1,7 @@
 //! Tests of registering services and checks with an agent, and of syncing them to the catalog.
 
 mod agent;
+mod backoff;
 mod guarded;
 mod hidden;
 mod ownership;

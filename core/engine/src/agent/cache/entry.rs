@@ -11,7 +11,7 @@ use crate::agent::action::{Action, InternalCall};
 use crate::agent::context::Context;
 use crate::api::cached::{Answer, Freshness, Refresh};
 use crate::api::caveat::Caveat;
-use crate::api::{Call, Consistency, ReadOptions, Request, Response, prepared, refined};
+use crate::api::{Call, Consistency, Error, ReadOptions, Request, Response, prepared, refined};
 use crate::config::Acl;
 use crate::id::{Index, Ticket};
 use crate::rng::Rng;
@@ -42,6 +42,9 @@ const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The maximum backoff of an entry that a client has read since the failure.
 const BACKOFF_IN_USE: Duration = Duration::from_secs(5);
+
+/// The same maximum if the refresh has waited for a server in vain. The next one waits too, and ends with the outage.
+const BACKOFF_IN_OUTAGE: Duration = Duration::from_millis(500);
 
 /// How long an empty result answers reads without a refresh.
 const EMPTY_FRESH_FOR: Duration = Duration::from_secs(1);
@@ -258,7 +261,7 @@ impl Entry {
     }
 
     /// Records a failed refresh, and returns the time of the retry.
-    pub(super) fn back_off(&mut self, cx: &Context, rng: &mut Rng) -> Instant {
+    pub(super) fn back_off(&mut self, cx: &Context, rng: &mut Rng, error: &Error) -> Instant {
         let longest = match self.refresh {
             Refresh::Watch => WATCH_WAIT,
             Refresh::Poll => poll_period(&cx.config.acl).max(FIRST_BACKOFF),
@@ -267,7 +270,9 @@ impl Entry {
 
         let mut draw = |longest: Duration| cx.now + rng.duration(longest / 2, longest);
         let retry_at = draw(backoff);
-        let retry_in_use_at = if backoff > BACKOFF_IN_USE { draw(BACKOFF_IN_USE).min(retry_at) } else { retry_at };
+        let in_use =
+            if matches!(error, Error::NoLeader | Error::NoServers) { BACKOFF_IN_OUTAGE } else { BACKOFF_IN_USE };
+        let retry_in_use_at = if backoff > in_use { draw(in_use).min(retry_at) } else { retry_at };
         self.failure = Some(Failure { backoff, retry_at, retry_in_use_at });
         retry_at
     }

@@ -351,8 +351,11 @@ impl TokenCopies {
         failures.is_logged |= !is_repeated;
         failures.consecutive = failures.consecutive.saturating_add(1);
         (failures.last, failures.cause) = (Some(now), Some(reason.clone()));
+        // A primary that the requests do not reach needs no protection from them.
+        let delay = if failures.was_unreachable { PERIOD } else { (PERIOD * failures.consecutive).min(RETRY) };
+        self.state = State::Idle(now + delay);
         // The next request does not block, so that a recovery is detected immediately.
-        (self.state, self.has_caught_up) = (State::Idle(now + (PERIOD * failures.consecutive).min(RETRY)), false);
+        self.has_caught_up = false;
         self.events.push_back(ServerEvent::ReplicationFailed { primary, reason, is_repeated });
     }
 

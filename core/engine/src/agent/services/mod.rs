@@ -55,7 +55,8 @@ impl Services {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let exec = Instant::earlier(self.runner.poll_timeout(), self.collector.poll_timeout());
-        Instant::earlier(self.registrations.poll_timeout(), exec)
+        let registrations = Instant::earlier(self.registrations.poll_timeout(), self.registrations.next_probe());
+        Instant::earlier(registrations, exec)
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {

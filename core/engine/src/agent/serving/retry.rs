@@ -261,6 +261,11 @@ impl Agent {
         let is_new = router.handle_leader(now, from, leader, timeout);
         let own_term = leader.filter(|leader| leader.id == from).map(|leader| leader.term);
         let has_waiting_calls = own_term.is_some_and(|term| router.confirm_leader(now, from, term));
+        if own_term.is_some() || leader.is_some() && is_in_contact {
+            // The indexes of different servers show no progress.
+            let applied = own_term.and(staleness).map(|it| it.applied);
+            self.services.registrations.handle_leader_contact(now, applied);
+        }
         if is_new {
             self.handle_new_leader();
         } else if has_waiting_calls {
