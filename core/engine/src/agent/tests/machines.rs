@@ -67,7 +67,7 @@ fn join_of_an_unknown_host_is_answered_by_an_action() {
     let (mut cx, _) = server();
     let mut membership = pool(&cx);
     let join = agent::Request::Join { addresses: vec!["n2.example".to_owned()], wan: false };
-    assert!(matches!(membership.serve(&mut cx, Ticket(7), &join.into()), Some(Served::Later(Some(_)))));
+    assert!(matches!(membership.serve(&mut cx, Ticket(7), &join.into()), Some(Served::Later(None))));
     assert!(matches!((cx.poll_output(), cx.poll_action()), (Some(Output::Resolve { .. }), None)));
     membership.handle_resolved(&mut cx, "n2.example", &[]);
     assert!(matches!(cx.poll_action(), Some(Action::Reply(Ticket(7), Err(Error::JoinFailed(_))))));
