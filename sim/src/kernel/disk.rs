@@ -163,6 +163,11 @@ impl Disk {
         self.capacity = spare.map(|spare| self.used() + spare);
     }
 
+    /// Returns the free space in bytes, if it is limited.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        self.capacity.map(|capacity| capacity.saturating_sub(self.used()))
+    }
+
     /// Returns whether the free space is limited.
     pub(crate) const fn is_limited(&self) -> bool {
         self.capacity.is_some()

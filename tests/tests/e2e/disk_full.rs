@@ -65,6 +65,23 @@ fn write_until_refused(agent: &Agent) -> (usize, String) {
 }
 
 #[test]
+fn a_small_disk_takes_five_times_its_size_in_writes() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let agent = Agent::on(&disk.path().join("data"));
+    agent.wait_for_leader();
+
+    let value = vec![b'v'; 250_000];
+    for _ in 0..250 {
+        until("the write is taken", || (agent.ask("PUT", "/v1/kv/only", &value).status == 200).then_some(()));
+    }
+    agent.end(Signal::KILL);
+
+    let agent = Agent::on(&disk.path().join("data"));
+    agent.wait_for_leader();
+    assert_eq!(agent.get("/v1/kv/only?raw").body.len(), value.len());
+}
+
+#[test]
 fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
     let Some(disk) = SmallDisk::mount() else { return };
     let data = disk.path().join("data");

@@ -2,7 +2,7 @@
 //! time in nanoseconds>.log`.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ pub(crate) struct RotatingFile {
     is_descriptor: bool,
     /// The length in bytes of the whole lines that failed durable writes have delivered and could not remove.
     delivered: usize,
-    /// Whether a failed durable write has delivered a part of a line.
+    /// Whether a failed write has delivered a part of a line.
     has_partial_line: bool,
 }
 
@@ -135,10 +135,13 @@ impl LogFile {
 }
 
 impl RotatingFile {
-    /// Appends whole lines, even if rotation fails. Returns an error if either rotating or writing failed.
+    /// Appends whole lines, even if rotation fails. Returns an error if either rotating or writing failed. The lines of
+    /// a failed write are lost.
     pub(crate) fn write(&mut self, lines: &str, now: SystemTime) -> io::Result<()> {
         let rotated = self.maybe_rotate(lines.len() as u64, now);
-        self.file.write_all(lines.as_bytes()).and(rotated)
+        let written = self.file.metadata().and_then(|before| self.append(lines, &before, |_| Ok(())));
+        self.delivered = 0;
+        written.and(rotated)
     }
 
     /// Appends whole lines and syncs them to disk, even if rotation fails. Returns the error of the rotation, if any.
@@ -146,8 +149,7 @@ impl RotatingFile {
     /// After a failure, the next call must start with the same lines. A failed call removes its lines from the file.
     /// If that is impossible, as in a pipe or an append-only file, the next call skips the lines that were delivered.
     pub(crate) fn write_durably(&mut self, lines: &str, now: SystemTime) -> io::Result<Option<io::Error>> {
-        let skipped = self.delivered;
-        let lines = &lines[skipped..];
+        let lines = &lines[self.delivered..];
         let rotated = self.maybe_rotate(lines.len() as u64, now);
         let before = self.file.metadata()?;
         let rotation_error = match rotated {
@@ -155,24 +157,27 @@ impl RotatingFile {
             Err(error) if before.nlink() == 0 => return Err(error),
             rotated => rotated.err(),
         };
-        if self.is_descriptor || !before.is_file() {
-            self.write_to_stream(lines)?;
-        } else if let Err(error) = self.write_to_disk(lines, before.len()) {
-            if self.file.set_len(before.len()).is_ok() {
-                self.delivered = skipped;
-            }
-            return Err(error);
-        }
+        self.append(lines, &before, File::sync_data)?;
         self.delivered = 0;
         Ok(rotation_error)
     }
 
-    /// Appends lines to a regular file of `length` bytes, and syncs the file.
-    fn write_to_disk(&mut self, lines: &str, length: u64) -> io::Result<()> {
+    /// Appends lines so that no line merges with a fragment of another. `before` describes the destination.
+    ///
+    /// A regular file is passed to `sync` afterwards, and loses the new lines again after a failure.
+    fn append(&mut self, lines: &str, before: &Metadata, sync: fn(&File) -> io::Result<()>) -> io::Result<()> {
+        if self.is_descriptor || !before.is_file() {
+            return self.write_to_stream(lines);
+        }
+
         // A crash may have left a partial line.
-        self.has_partial_line = self.is_torn(length);
-        self.deliver(lines)?;
-        self.file.sync_data()
+        self.has_partial_line = self.is_torn(before.len());
+        let delivered = self.delivered;
+        let result = self.deliver(lines).and_then(|()| sync(&self.file));
+        if result.is_err() && self.file.set_len(before.len()).is_ok() {
+            self.delivered = delivered;
+        }
+        result
     }
 
     /// Writes lines to a destination that may have other writers.
@@ -312,6 +317,17 @@ mod tests {
         let mut files: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         files.sort();
         files.iter().map(|file| fs::read_to_string(file).unwrap()).collect()
+    }
+
+    #[test]
+    fn line_does_not_merge_with_a_fragment() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(NAME), "torn").unwrap();
+        let mut file = opened(directory.path(), PartialConfig::default());
+        for line in ["a\n", "b\n"] {
+            file.write(line, SystemTime::now()).unwrap();
+        }
+        assert_eq!(contents(directory.path()), ["torn\na\nb\n"]);
     }
 
     #[test]

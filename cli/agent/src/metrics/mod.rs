@@ -30,7 +30,7 @@ use interval::Interval;
 use lictor_http::{Connections, Hooks, MetricsBody, MetricsFormat};
 use lictor_runtime::tls::Issued;
 use lictor_runtime::{Handle, dns};
-use readings::{Catalog, Disk, Process, Readings};
+use readings::{Catalog, Process, Readings};
 use requests::Requests;
 use statsd::Statsd;
 use table::Snapshot;
@@ -171,7 +171,7 @@ impl Metrics {
                 findings,
                 connections: metrics.connections.get(),
                 process: Process::read(metrics.started),
-                disk: metrics.data_dir.as_deref().and_then(Disk::read),
+                disk: metrics.data_dir.as_deref().and_then(crate::inspector::disk_usage),
             }))
         };
         Some(unblock(read).await)

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use lictor_api::audit::Health;
+use lictor_core::status::DiskUsage;
 use lictor_core::store::Store;
 use lictor_http::Connections;
 use lictor_runtime::dns;
@@ -36,7 +36,7 @@ pub(super) struct Readings<'m> {
     pub(super) connections: Option<&'m Connections>,
     pub(super) process: Process,
     /// The disk capacity, or `None` if there is no data directory or its capacity cannot be read.
-    pub(super) disk: Option<Disk>,
+    pub(super) disk: Option<DiskUsage>,
 }
 
 /// Object counts of a server's store.
@@ -104,19 +104,5 @@ impl Process {
             open_files: fs::read_dir("/proc/self/fd").ok().map(|files| files.count().saturating_sub(1)),
             max_files: getrlimit(Resource::Nofile).current,
         }
-    }
-}
-
-/// The capacity of the file system that holds the data directory.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Disk {
-    pub(super) size_bytes: u64,
-    pub(super) free_bytes: u64,
-}
-
-impl Disk {
-    pub(super) fn read(directory: &Path) -> Option<Self> {
-        let system = rustix::fs::statvfs(directory).ok()?;
-        Some(Self { size_bytes: system.f_blocks * system.f_frsize, free_bytes: system.f_bavail * system.f_frsize })
     }
 }

@@ -172,7 +172,7 @@ impl Running {
         let audit = plan.audit.clone().map(|settings| audit::Writer::start(settings, runtime.handle())).transpose()?;
         let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
         let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));
-        let inspector = start_inspector(runtime.handle(), certificates.clone(), audit_log.clone());
+        let inspector = start_inspector(runtime.handle(), plan, certificates.clone(), audit_log.clone());
         let metrics = Metrics::start(
             plan.telemetry.clone(),
             plan.data_dir.clone(),
@@ -260,8 +260,13 @@ impl Running {
     }
 }
 
-fn start_inspector(agent: Handle, certificates: Certificates, audit: Option<Arc<audit::AuditLog>>) -> Inspector {
-    Inspector::start(agent, move || {
+fn start_inspector(
+    agent: Handle,
+    plan: &Plan,
+    certificates: Certificates,
+    audit: Option<Arc<audit::AuditLog>>,
+) -> Inspector {
+    Inspector::start(agent, plan.data_dir.clone(), move || {
         let mut inspection = certificates.inspect();
         if let Some(health) = audit.as_ref().map(|log| log.health()) {
             inspection.is_audit_failing = health.failure.is_some();

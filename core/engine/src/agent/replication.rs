@@ -123,11 +123,12 @@ impl Agent {
     /// Receives, creates and sends snapshot chunks, and compacts the log. Call this only after all committed entries
     /// have been applied.
     pub(super) fn poll_snapshots(&mut self) {
+        let needs_space = self.cx.config.server && self.storage.manage_space(&mut self.cx, &self.store);
         let (cx, raft, snapshots) = (&mut self.cx, &mut self.raft, &mut self.storage.snapshots);
         for (leader, chunk) in raft.take_pieces() {
             snapshots.receive_chunk(cx, &RaftView::new(raft), &self.store, leader, chunk);
         }
-        let is_early = cx.chooses_rarely(&mut self.rng, Choice::EarlySnapshot);
+        let is_early = cx.chooses_rarely(&mut self.rng, Choice::EarlySnapshot) || needs_space;
         snapshots.poll(cx, &RaftView::new(raft), &self.store, || raft.snapshot_meta(), is_early);
         while let Some(request) = raft.poll_snapshot(cx.config.snapshots.inflight_pieces) {
             match request {

@@ -8,6 +8,7 @@ pub(super) mod driver;
 mod forced_members;
 mod machines;
 mod offloading;
+mod small_disks;
 mod snapshots;
 mod turnover;
 mod txn_and_queries;

@@ -33,6 +33,26 @@ impl Validity {
     }
 }
 
+/// The capacity of the file system that holds the data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskUsage {
+    /// The total size.
+    pub size_bytes: u64,
+    /// The space that an unprivileged process may still use.
+    pub free_bytes: u64,
+    /// The total number of inodes, or 0 if the file system has no such limit.
+    pub inodes: u64,
+    /// The number of files that can still be created.
+    pub free_inodes: u64,
+}
+
+impl DiskUsage {
+    /// Returns whether fewer than 5 % of the inodes are free, and fewer than a thousand.
+    fn lacks_inodes(self) -> bool {
+        self.free_inodes < self.inodes.div_ceil(20).min(1000)
+    }
+}
+
 /// The state of the parts of an agent that the driver owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -57,6 +77,8 @@ pub struct Inspection {
     pub is_audit_rotation_failing: bool,
     /// The number of audit records that were dropped since the start.
     pub lost_audit_records: u64,
+    /// The state of the data directory's file system, if it is known. A server fits its files into the free space.
+    pub disk: Option<DiskUsage>,
 }
 
 impl Inspection {
@@ -79,6 +101,7 @@ impl Inspection {
             (self.is_audit_failing, Level::Failing, Kind::Audit),
             (self.is_audit_rotation_failing, Level::Warning, Kind::AuditRotation),
             (self.lost_audit_records > 0, Level::Warning, Kind::AuditLoss),
+            (self.disk.is_some_and(DiskUsage::lacks_inodes), Level::Warning, Kind::Inodes),
         ];
         let others = others.into_iter().filter(|(holds, ..)| *holds);
         expiring.chain(others.map(|(_, level, kind)| Condition::new(level, kind))).collect()

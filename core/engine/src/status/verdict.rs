@@ -35,11 +35,13 @@ impl Verdict {
     ) -> Self {
         let is_failing = |kind| warnings.iter().any(|warning| warning.level == Level::Failing && warning.kind == kind);
         let refuses_keys = is_failing(Kind::Quota);
+        let refuses_some = warnings.iter().any(|warning| warning.kind == Kind::WritesRefused);
         let can_commit = writes == Writes::Working;
 
         let consequence = match write_failure {
             Some(cause) => format!("Writes are failing: {cause}."),
             None if can_commit && refuses_keys => "New keys are refused until data is deleted.".to_owned(),
+            None if can_commit && refuses_some => "Some writes are refused.".to_owned(),
             // Gossip does not say whether the agent has this setting.
             None if can_commit && is_failing(Kind::Audit) => {
                 "The affected agents refuse writes if audit.refuse_writes_on_failure is set.".to_owned()

@@ -5,8 +5,9 @@
 //! | `checks/status-survives-power-loss` | A power loss would not bring back a better status than the acknowledged one. |
 //! | `checks/old-status-stays-away` | A restarted agent does not take a better status from its disk or from the catalog. |
 //! | `checks/heartbeat-survives-restart` | After a restart of the process, an update would last its whole TTL. |
+//! | `checks/stored-once-there-is-space` | After the faults, a restart would not bring back a status that a full disk kept. |
 //!
-//! The first and the last rule restore copies of the agent's files, so the run continues undisturbed. The last rule is
+//! All rules but the second restore copies of the agent's files, so the run continues undisturbed. The third rule is
 //! checked again after each step of the wall clock.
 
 use std::collections::BTreeMap;
@@ -212,6 +213,32 @@ impl Checker for StoredStates {
             known.heartbeats.extend(std::mem::take(&mut known.stored).into_values().filter(is_current));
         }
         known.heartbeats.retain(|beat| find(local, &beat.check).is_some_and(|it| it.output == beat.check.output));
+        Ok(())
+    }
+
+    fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        for (host, agent) in world.agents() {
+            let target = &world.hosts[host];
+            let was_full = self.hosts.get(&host).is_some_and(|known| known.refused_tasks != target.refused_tasks);
+            if !was_full || target.disk.has_jobs() || !target.inbox.is_empty() {
+                continue;
+            }
+
+            let restored = restore(world, host, target.disk.copy_folder(FOLDER));
+            for check in agent.local().checks().filter(|check| ttl_spec(check).is_some()) {
+                let Some(found) = find(&restored, check) else { continue };
+                require!(
+                    !is_better(&found.status, &check.status),
+                    "checks/stored-once-there-is-space",
+                    [Host(host), Subject::name(&check.id)],
+                    "the disk of {} has space again, but a restart would change the check {} from {} to {}",
+                    name(host),
+                    check.id,
+                    check.status,
+                    found.status
+                );
+            }
+        }
         Ok(())
     }
 

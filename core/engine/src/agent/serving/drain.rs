@@ -12,6 +12,10 @@ impl Agent {
     /// Ends the wait of every client's call, and keeps later calls from blocking.
     pub(in crate::agent) fn begin_draining(&mut self) {
         self.calls.is_draining = true;
+        // The disk may have had space since the last attempt, and the next one would come too late.
+        self.cx.retry_states();
+        self.services.registrations.retry_all_writes();
+
         for ticket in self.calls.in_stage(|open| matches!(open.caller, Caller::Client(_))) {
             self.end_wait(ticket);
         }

@@ -11,6 +11,7 @@ use crate::agent::calls::{Caller, OpenCall, Stage, WriteMemory, write};
 use crate::agent::leadership::Leadership;
 use crate::agent::login::Stop;
 use crate::api::{Call, Error, Request, Response, acl, coordinate, history, operator};
+use crate::error::CommitFailure;
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
 use crate::peers::link::Verdict;
@@ -21,6 +22,7 @@ use crate::state::authorize;
 use crate::state::store::Command;
 use crate::state::store::acl::{self as stored_acl, AuthCommand, Stamp};
 use crate::state::store::results::Annotation;
+use crate::status::Shortage;
 
 impl Agent {
     /// Serves an authorized write on the leader.
@@ -235,6 +237,7 @@ impl Agent {
         }
 
         if let Err(busy) = self.check_write_memory(ticket, bytes.len()) {
+            self.note_refusal(Shortage::Memory);
             return self.calls.reply(ticket, Err(busy));
         }
         let growth = match self.check_quota(command, bytes.len()) {
@@ -242,10 +245,20 @@ impl Agent {
             // A check's status matters more than its output.
             Err(error) => match self.with_shorter_outputs(command) {
                 Some(shorter) => return self.append(ticket, &shorter),
-                None => return self.calls.reply(ticket, Err(error)),
+                None => {
+                    if let Error::CannotCommit { cause: CommitFailure::OverQuota { quota, stored }, .. } = error {
+                        self.diagnosis.refusals.quota_left = quota.saturating_sub(stored);
+                        self.note_refusal(Shortage::Quota);
+                    }
+                    return self.calls.reply(ticket, Err(error));
+                }
             },
         };
         if let Err(error) = self.claim_space(Entry::size_of(&bytes)) {
+            if error == Error::DiskFull {
+                self.diagnosis.refusals.entry_bytes = Entry::size_of(&bytes);
+                self.note_refusal(Shortage::LogSpace);
+            }
             return self.calls.reply(ticket, Err(error));
         }
 

@@ -144,7 +144,8 @@ impl Storage {
     /// Returns whether this batch's write has disk space for `size` more bytes.
     pub(super) fn has_space(&self, size: usize) -> bool {
         let bytes = self.batch_bytes + size;
-        let starves_snapshot = self.spare_bytes().is_some_and(|spare| bytes as u64 > self.writer.ahead() + spare);
+        let spare = self.spare_bytes().or_else(|| self.space.burst_bytes(self.used_bytes()));
+        let starves_snapshot = spare.is_some_and(|spare| bytes as u64 > self.writer.ahead().saturating_add(spare));
         !self.lacks_reserved_space && self.writer.has_room(bytes) && !starves_snapshot
     }
 

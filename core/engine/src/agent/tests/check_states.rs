@@ -110,3 +110,35 @@ fn failure_on_a_full_disk_empties_the_state_file() {
         assert_eq!(driver.reply(call), Some(reply));
     }
 }
+
+#[test]
+fn states_that_found_the_disk_full_are_stored_later() {
+    let ids = ["a", "b", "c"].map(str::to_owned);
+    let mut driver = with_checks(&ids);
+    let refuse_jobs = |driver: &mut Driver| {
+        let mut count = 0;
+        while let Some(job) = driver.jobs.pop_front() {
+            driver.complete(&job, JobOutcome::NoRoom);
+            driver.settle();
+            count += 1;
+        }
+        count
+    };
+    for id in &ids {
+        driver.call(update(id, "critical", "broken"));
+        refuse_jobs(&mut driver);
+    }
+
+    driver.wait_until(driver.now + Duration::from_secs(1));
+    assert_eq!(refuse_jobs(&mut driver), 1, "one write finds out whether the disk has space");
+    assert!(!driver.agent.has_unfinished(), "a full disk does not delay a stop");
+
+    driver.wait_until(driver.now + Duration::from_secs(1));
+    driver.complete_jobs();
+    let is_broken = |bytes: &&Vec<u8>| bytes.windows(6).any(|part| part == b"broken");
+    let states = driver.files.iter().filter(|(name, _)| name.starts_with("agent/states/"));
+    assert_eq!(states.map(|(_, bytes)| bytes).filter(is_broken).count(), ids.len());
+
+    driver.wait_until(driver.now + Duration::from_secs(5));
+    assert!(driver.jobs.is_empty(), "the retries have ended");
+}

@@ -43,6 +43,12 @@ impl Default for Options {
     }
 }
 
+impl Options {
+    fn max_quantum_for(&self, segment_bytes: u64) -> u64 {
+        self.max_quantum.min(segment_bytes / 4).max(self.min_quantum)
+    }
+}
+
 /// Decides when and how much disk space to reserve. In the methods, `ahead` is the number of bytes that are reserved
 /// but not yet used.
 ///
@@ -71,7 +77,7 @@ pub(super) struct PreallocationPolicy {
 
 impl PreallocationPolicy {
     pub(super) fn new(options: &Options) -> Self {
-        let max_quantum = options.max_quantum.min(options.segment_bytes / 4).max(options.min_quantum);
+        let max_quantum = options.max_quantum_for(options.segment_bytes);
         let goal = options.first_quantum.clamp(options.min_quantum, max_quantum);
         Self {
             min_quantum: options.min_quantum,
@@ -83,6 +89,18 @@ impl PreallocationPolicy {
             full: false,
             retry_at: None,
         }
+    }
+
+    /// Adapts the quantum to segments of at most `segment_bytes`.
+    pub(super) fn resize(&mut self, options: &Options, segment_bytes: u64) {
+        self.max_quantum = options.max_quantum_for(segment_bytes);
+        self.goal = self.goal.min(self.max_quantum);
+        self.step = self.step.min(self.goal);
+    }
+
+    /// Ends the pause after a refusal.
+    pub(super) fn retry_now(&mut self, now: Instant) {
+        self.retry_at = self.retry_at.map(|at| at.min(now));
     }
 
     /// Returns how many bytes should be reserved past the end of the log, or `None` if no reservation should be

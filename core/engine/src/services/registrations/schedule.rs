@@ -54,6 +54,8 @@ pub(super) enum Due {
     FirstRuns,
     /// A change that has found the disk full is written again.
     RetryWrite,
+    /// A check's state that has found the disk full is written again.
+    RetryState,
 }
 
 #[derive(Debug, Default)]

@@ -18,7 +18,7 @@ use crate::id::Ticket;
 use crate::time::{Duration, Instant};
 
 /// The time between two attempts to write to a full disk.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of queued changes to single services and checks at which a full disk stops further registrations.
 const MAX_BACKLOG: usize = 16_384;
@@ -212,6 +212,12 @@ impl Registrations {
             self.schedule.set(Due::RetryWrite, now + RETRY_INTERVAL);
         }
         self.writer.fail(number)
+    }
+
+    /// Retries all changes and check states that have found the disk full.
+    pub(crate) fn retry_all_writes(&mut self) {
+        self.writer.ready.extend(self.writer.failed.drain(..));
+        self.retry_all_states();
     }
 
     /// Retries one failed change. The others follow if that write succeeds.
