@@ -37,7 +37,8 @@
 //!   It can read its own catalog rows in pages. The store records whether the cluster is older than this version.
 //!   A leader can ask its followers whether their gossip works.
 //! - Version 14 marks an agent's own catalog writes, and adds queries about removed members.
-//! - Version 15 is that of release 0.8.0. Its messages and commands are those of version 14.
+//! - Version 15 binds sessions to their machines, and changes the rules for unchanged keys, key history and the owners of
+//!   checks. Agents compare their wall clocks, and can cancel a snapshot download.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
