@@ -28,7 +28,7 @@ const DEAF_AFTER: Duration = Duration::from_secs(2);
 /// The promised ten seconds, with a margin for rounds that each wait for a heartbeat.
 const HANDOVER_TIME: Duration = Duration::from_secs(15);
 
-/// How long a request or an unhealthy disk explains a transfer.
+/// How long a request, an unhealthy disk or a lost file explains a transfer.
 const REASON_LASTS: Duration = Duration::from_secs(10);
 
 /// The checker of the leadership transfers that gossip causes.
@@ -92,7 +92,7 @@ impl Checker for Handovers {
     }
 
     fn handle_notice(&mut self, world: &mut World, _: usize, notice: &Notice) -> CheckOutcome {
-        if matches!(notice, Notice::Servers(ServerEvent::HandsOver { .. })) {
+        if matches!(notice, Notice::Servers(ServerEvent::HandsOver { .. }) | Notice::Files(_)) {
             self.other_reason = Some(world.now());
         }
         Ok(())

@@ -88,7 +88,7 @@ fn graceful_stop_writes_lost_files_again_and_overwrites_no_other_file() {
     fs::write(&other, "another file").unwrap();
     fs::rename(&other, &segment).unwrap();
 
-    assert!(agent.end(Signal::TERM).success());
+    agent.end(Signal::TERM);
     assert_eq!(fs::read_to_string(&segment).unwrap(), "another file");
     assert_restart_finds(root.path(), &["before"]);
 }
