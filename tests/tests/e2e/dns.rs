@@ -387,7 +387,7 @@ async fn waiting_tcp_connections_block_no_other_address() {
     use tokio::time::timeout;
 
     // A recursor that never answers keeps connections busy. The agent accepts 32 connections.
-    let recursor = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let recursor = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("-recursor={}", recursor.local_addr().unwrap());
     let patience = r#"-hcl=dns_config { recursor_timeout = "10s" }"#;
     let agent = Agent::start_with_files(1024, &["-dev", "-dns-port=0", &address, patience]);
@@ -410,7 +410,7 @@ async fn waiting_tcp_connections_block_no_other_address() {
     let mut others = Vec::new();
     for _ in 0..20 {
         busy.push(ask(20, "example.com").await);
-        timeout(TIMEOUT, recursor.recv_from(&mut [0; 512])).await.unwrap().unwrap();
+        others.push(timeout(TIMEOUT, recursor.accept()).await.unwrap().unwrap().0);
     }
     // Twelve unused connections fill the table. Twelve more of the busiest address exceed the room for waiting ones.
     for last in [[21; 12], [20; 12]].concat() {
