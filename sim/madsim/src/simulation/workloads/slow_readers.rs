@@ -60,7 +60,9 @@ pub(super) async fn abuse(run: Rc<Run>, mut random: Random) {
 /// Asks for responses of mixed sizes until they exceed a small agent's budget, and reads none.
 async fn stall(run: &Run, agent: &Agent, random: &mut Random) {
     let mut stalled = Vec::new();
-    let mut copies_left = random.pick(&[50, 190, 190]);
+    // The sockets absorb a part of each response, which grows with the window.
+    let many = 220 + run.plan.driver.window_kib.min(256) / 2;
+    let mut copies_left = random.pick(&[50, many, many]);
     for number in 1..=MAX_CONNECTIONS {
         let copies = (copies_left / 3).clamp(1, MAX_COPIES);
         copies_left = copies_left.saturating_sub(copies);
