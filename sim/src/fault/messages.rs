@@ -118,19 +118,21 @@ impl Fault for Intercept {
 }
 
 /// Sometimes drops the calls from and to one host until they have timed out, while gossip and raft keep working. No
-/// election or join announces the end of such an outage. It outlasts most other faults, so that a calm period follows.
+/// election or join announces the end of such an outage. It replaces the last faults, so that a calm period follows.
 pub(crate) fn add_call_outage(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
     if Severity::of(faults) < Severity::Full || !rng.one_in(3) {
         return;
     }
 
-    let at_ms = frame.fault_ms.saturating_sub(rng.between(1, 6_000));
+    let calm_ms = rng.between(1, 6_000);
     let target = Some(draw_target(rng, frame.hosts));
     let ms = rng.between(8_000, 12_000);
+    let Some(at_ms) = frame.fault_ms.checked_sub(ms + calm_ms).filter(|at_ms| *at_ms >= 2_000) else { return };
+    faults.retain(|fault| fault.at_ms < at_ms);
+
     let count = if rng.one_in(3) { 1 } else { 2 };
     for message in [MessageType::Forward, MessageType::LeaderQuery].into_iter().take(count) {
         let fault = Intercept { message, action: Treatment::Drop, target, share_ppm: 1_000_000, delay_ms: 500, ms };
         faults.push(ScheduledFault::new(at_ms, fault));
     }
-    faults.sort_by_key(|fault| fault.at_ms);
 }
