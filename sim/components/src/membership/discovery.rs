@@ -2,7 +2,7 @@
 //! output, the retry backoff, and the notices for operators.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use lictor_core::api::{Error, agent};
@@ -235,7 +235,7 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn long_lists(rng: &mut Rng) -> CheckOutcome {
     let wan = rng.one_in(2);
     let port = address(US, wan).port();
-    let ips: Vec<IpAddr> = (0..rng.between(257, 600)).map(|n| Ipv4Addr::from(0x0a63_0001 + n as u32).into()).collect();
+    let ips: Vec<IpAddr> = (10..rng.between(267, 600) as usize).map(ip).collect();
     let texts: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
     let (join, result) = match rng.below(3) {
         0 => (texts, None),
@@ -271,7 +271,7 @@ pub(super) fn long_lists(rng: &mut Rng) -> CheckOutcome {
     let expected: BTreeSet<_> = ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
     same!(RULE, contacted, expected, "the contacted addresses");
 
-    let reason = format!("Failed to join 10.99.0.1: dial tcp 10.99.0.1:{port}: refused; and {} more", ips.len() - 1);
+    let reason = format!("Failed to join 10.0.0.11: dial tcp 10.0.0.11:{port}: refused; and {} more", ips.len() - 1);
     let failure = PoolEvent::RetryFailed { attempt: 1, reason, again_in: secs(1) };
     same!(RULE, cluster.take_pool_events(wan), vec![failure], "the notice of the attempt");
     Ok(())
