@@ -31,6 +31,9 @@ use crate::time::{Duration, Instant};
 /// How long the commit index may stay unsaved. Stale reads after a restart can miss the writes of this period.
 const SAVE_COMMIT_AFTER: Duration = Duration::from_secs(1);
 
+/// The time for which the disk must have been full for new space to end the pause after a failed snapshot.
+const LASTING_SHORTAGE: Duration = Duration::from_secs(2);
+
 /// The state of a server's disk: the log writer, the snapshots, and the disk's health.
 #[derive(Debug)]
 pub(super) struct Storage {
@@ -138,7 +141,10 @@ impl Storage {
         }
 
         self.snapshots.drop_fallback(cx, &mut self.writer);
-        self.space.wants_snapshot(self.used_bytes(), self.writer.obsolete_bytes(store.index()))
+        // The snapshot may fit only because of that removal.
+        let used = self.used_bytes();
+        self.space.update(cx.now, used, || store.stored_bytes());
+        self.space.wants_snapshot(used, self.writer.obsolete_bytes(store.index()))
     }
 
     /// Returns whether this batch's write has disk space for `size` more bytes.
@@ -225,6 +231,11 @@ impl Storage {
             }
             (false, Some(since)) => {
                 self.full_since = None;
+                // Otherwise the log would take the new space before the next attempt. A failed snapshot also frees
+                // space, but it fills the disk only briefly.
+                if cx.now.since(since) >= LASTING_SHORTAGE {
+                    self.snapshots.retry_own(cx.now);
+                }
                 cx.notify(Notice::DiskHasRoom { after: cx.now.since(since) });
             }
             _ => {}

@@ -183,6 +183,13 @@ impl Snapshots {
         self.failed.is_some()
     }
 
+    /// Ends the pause after a failed local snapshot.
+    pub(super) fn retry_own(&mut self, now: Instant) {
+        if self.failed == Some(Failed::Own) {
+            self.pause_until = self.pause_until.min(now);
+        }
+    }
+
     /// Returns the size of the local snapshot so far, or `None` if none is being written.
     pub(super) fn own_bytes(&self) -> Option<u64> {
         self.own.as_ref().map(OwnSnapshot::bytes)
