@@ -131,7 +131,8 @@ fn require_no_late_changes(run: &Run, agent: &Agent, changes: u64) {
     });
 }
 
-/// Checks that a server without its directory shows the loss, and lets the operator save the data.
+/// Checks that a server without its directory shows the loss, lets the operator save the data, and acknowledges no write on
+/// its own.
 async fn check_service(run: &Rc<Run>, agent: &Agent, is_only_fault: impl Fn() -> bool) {
     const TIMEOUT: Duration = Duration::from_secs(10);
     let name = &agent.name;
@@ -149,6 +150,11 @@ async fn check_service(run: &Rc<Run>, agent: &Agent, is_only_fault: impl Fn() ->
             format!("{name} has lost its data directory, and answered `{request}` with {failure}")
         });
     }
+
+    // The random clients may all be waiting for earlier requests.
+    let start = elapsed();
+    let write = client.probe(agent, &Request::put("/v1/kv/operator/probe", "").by_operator(), MIN_OBSERVATION).await;
+    check_write(run, start, write.is_ok());
 }
 
 /// Judges a write that began at `start`, and has just ended.
