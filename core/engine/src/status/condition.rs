@@ -67,10 +67,10 @@ macro_rules! kinds {
     };
 }
 
-// Releases 0.5 to 0.7 gossip the letter `x` for a kind that no longer exists. Do not reuse it.
+// Releases up to 0.7 gossip the letters `k` and `x` for other kinds. Do not reuse them.
 kinds! {
     /// Another program has deleted or replaced files that a server relies on.
-    DataFiles = 'k', "data-files", "Data directory";
+    DataFiles = '4', "data-files", "Data directory";
     /// The agent has recently refused an agent of another cluster.
     OtherCluster = 'f', "other-cluster", "Another cluster";
     /// The certificate for connections between agents expires soon or has expired.
