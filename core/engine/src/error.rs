@@ -185,7 +185,7 @@ pub enum Error {
         limit: u64,
     },
     /// The leader's disk has no space for the log. Reads still work.
-    #[error("no space left on the disk that holds the raft log: free some space and try again")]
+    #[error("no space left on the disk that holds the data directory: free some space and try again")]
     DiskFull,
     /// The result of a forwarded read exceeds the maximum size of a message between servers.
     #[error(

@@ -59,7 +59,7 @@ pub enum Disowned {
     #[error("the directory was deleted, moved or unmounted")]
     Gone,
     /// The lock file is missing, or is not the file that the server has locked.
-    #[error("the file `lock` was deleted or replaced")]
+    #[error("the file `lock` was deleted or replaced, and other files may be gone too")]
     Lock,
     /// The file with the node ID is missing, or lacks the server's ID.
     #[error("the file with the node ID was deleted or changed")]
