@@ -32,6 +32,9 @@ const UPGRADE: Command = Command::Upgrade { to: Protocol::NEWEST };
 /// How long a follower pauses its work on snapshots after a failure.
 const PAUSE: Duration = Duration::from_secs(5);
 
+/// The shortest lack of log space whose end also ends that pause.
+const LASTING_SHORTAGE: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
 struct Disk {
     directory: Directory,
@@ -223,6 +226,9 @@ impl Test {
                     exercised!("storage/follower: full disks");
                     self.reports_full = notice == Notice::DiskFull;
                     require!(self.reports_full != was_full, "follower/full-disk", "{notice:?} is repeated");
+                    if matches!(notice, Notice::DiskHasRoom { after } if after >= LASTING_SHORTAGE) {
+                        self.paused_until = self.now;
+                    }
                 }
                 Output::Notice(Notice::Snapshot(SnapshotEvent::Refused { .. })) => {
                     exercised!("storage/follower: snapshots refused");

@@ -352,6 +352,7 @@ impl Targets<'_> {
                 coordinate::Request::Update(update).into()
             }
             5 => snapshot::Request::Save { read }.into(),
+            6 if id.as_u128().is_multiple_of(2) => snapshot::Request::Cancel { id, read }.into(),
             6 => snapshot::Request::Read { id, number: 0, read }.into(),
             7 => {
                 let step = snapshot::Step::Piece { number: 0, bytes: Bytes::from(self.mark.clone()) };
