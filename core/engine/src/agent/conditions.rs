@@ -26,7 +26,7 @@ impl Agent {
         self.query_removed_members();
         self.query_clocks();
 
-        self.storage.handle_free_space(inspection.disk.map(|disk| disk.free_bytes));
+        self.storage.handle_free_space(&self.cx, inspection.disk.map(|disk| disk.free_bytes));
 
         let mut conditions = inspection.conditions();
         // A cause that lies elsewhere could make all client agents gossip these conditions at once.

@@ -113,6 +113,11 @@ impl FileTasks {
         self.pending.remove(&id)
     }
 
+    /// Returns whether obsolete snapshots or segments are being removed.
+    pub(crate) fn has_cleanup(&self) -> bool {
+        self.pending.values().any(|purpose| *purpose == Purpose::Snapshot(SnapshotTask::Cleanup))
+    }
+
     /// Records that the latest task supersedes all earlier changes to `file`. If that task fails, `retry` is repeated.
     pub(super) fn note_change(&mut self, file: FileName, retry: Option<Vec<FileOp>>) {
         match retry {

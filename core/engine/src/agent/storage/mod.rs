@@ -12,7 +12,7 @@ use log_mark::LogMarker;
 pub(super) use rewrite::Memory;
 use snapshots::Snapshots;
 pub(super) use snapshots::{ChunkRequest, Downloader, Receipt};
-use space::Space;
+use space::{Pending, Space};
 
 use super::context::Context;
 use super::file_tasks::SnapshotTask;
@@ -105,8 +105,16 @@ impl Storage {
     }
 
     /// Handles the driver's measurement of the free space, which is `None` if it has failed.
-    pub(super) fn handle_free_space(&mut self, bytes: Option<u64>) {
-        self.space.handle_measured(self.used_bytes(), bytes);
+    pub(super) fn handle_free_space(&mut self, cx: &Context, bytes: Option<u64>) {
+        let reservable = self.reservable_bytes();
+        let pending = Pending {
+            bytes: self.writer.unsynced_growth() + self.snapshots.unfinished_bytes(),
+            is_removing: cx.file_tasks.has_cleanup(),
+        };
+        self.space.handle_measured(self.used_bytes(), pending, bytes);
+        if self.reservable_bytes() > reservable {
+            self.writer.retry_reservation(cx.now);
+        }
     }
 
     /// Returns the size of the log and the snapshots on disk.
@@ -120,6 +128,12 @@ impl Storage {
         self.space.spare_bytes(self.used_bytes(), written, self.snapshots.superseded_bytes(&self.writer))
     }
 
+    /// Returns how much space the log may reserve, or `None` if only the disk limits that.
+    fn reservable_bytes(&self) -> Option<u64> {
+        let leftover = || self.space.leftover_bytes(self.used_bytes()).filter(|_| self.snapshots.is_failing());
+        self.spare_bytes().or_else(leftover)
+    }
+
     /// Adapts the files to the free space. Returns whether a snapshot is due to free some of it.
     pub(super) fn manage_space(&mut self, cx: &mut Context, store: &Store) -> bool {
         if self.is_suspended() {
@@ -130,11 +144,11 @@ impl Storage {
             self.space.handle_refused(cx.now, self.used_bytes());
         }
         if self.snapshots.own_bytes().is_some() {
+            self.space.observe(self.used_bytes(), || store.stored_bytes());
             return false;
         }
 
-        let used = self.used_bytes();
-        self.space.update(cx.now, used, || store.stored_bytes());
+        let used = self.plan_snapshot(cx.now, store);
         self.writer.limit_segments(self.space.segment_bytes());
         if !self.space.is_short(used) && !self.snapshots.is_failing() {
             return false;
@@ -142,16 +156,26 @@ impl Storage {
 
         self.snapshots.drop_fallback(cx, &mut self.writer);
         // The snapshot may fit only because of that removal.
-        let used = self.used_bytes();
-        self.space.update(cx.now, used, || store.stored_bytes());
+        let used = self.plan_snapshot(cx.now, store);
         self.space.wants_snapshot(used, self.writer.obsolete_bytes(store.index()))
+    }
+
+    /// Estimates the next snapshot, and retries a failed one as soon as it fits. Returns the size of the files.
+    fn plan_snapshot(&mut self, now: Instant, store: &Store) -> u64 {
+        let used = self.used_bytes();
+        self.space.observe(used, || store.stored_bytes());
+        if self.space.plan(now, used) {
+            self.snapshots.retry_own(now);
+        }
+        used
     }
 
     /// Returns whether this batch's write has disk space for `size` more bytes.
     pub(super) fn has_space(&self, size: usize) -> bool {
         let bytes = self.batch_bytes + size;
         let spare = self.spare_bytes().or_else(|| self.space.burst_bytes(self.used_bytes()));
-        let starves_snapshot = spare.is_some_and(|spare| bytes as u64 > self.writer.ahead().saturating_add(spare));
+        let unreserved = (bytes as u64).saturating_sub(self.writer.ahead());
+        let starves_snapshot = spare.is_some_and(|spare| unreserved > self.space.entry_bytes(spare));
         !self.lacks_reserved_space && self.writer.has_room(bytes) && !starves_snapshot
     }
 
@@ -218,7 +242,7 @@ impl Storage {
             return;
         }
         while let Some((file, size)) = self.writer.poll_reserve(cx.now) {
-            if self.spare_bytes().is_some_and(|spare| self.writer.requested_bytes() > spare) {
+            if self.reservable_bytes().is_some_and(|spare| self.writer.requested_bytes() > spare) {
                 self.writer.handle_reserved(cx.now, &file, size, false);
             } else {
                 cx.output(Output::Reserve { file, size });

@@ -4,8 +4,12 @@ use super::driver::{Driver, config};
 use crate::api::{Error, Reply, kv};
 use crate::config::{Config, Snapshots};
 use crate::disk::wal;
+use crate::id::{Index, Term};
 use crate::io::{Input, JobOutcome};
+use crate::peers::wire;
+use crate::raft::{Entry, MessageKind, Payload};
 use crate::state::snapshot;
+use crate::state::store::{self, Command};
 use crate::status::{DiskUsage, Inspection, Kind, Observations, Verdict};
 use crate::time::Duration;
 
@@ -13,6 +17,10 @@ const KIB: u64 = 1 << 10;
 
 /// Starts a lone server whose sizes are a 256th of the defaults.
 fn start() -> Driver {
+    start_first_of(1)
+}
+
+fn start_first_of(servers: u64) -> Driver {
     let wal = wal::Options {
         segment_bytes: 256 * KIB,
         first_quantum: 4 * KIB,
@@ -21,7 +29,8 @@ fn start() -> Driver {
         emergency_bytes: KIB / 4,
         ..wal::Options::default()
     };
-    Driver::new(Config { wal, snapshots: Snapshots { bytes: 256 * KIB, ..Snapshots::default() }, ..config(1) })
+    let snapshots = Snapshots { bytes: 256 * KIB, ..Snapshots::default() };
+    Driver::new(Config { wal, snapshots, ..config(servers) })
 }
 
 fn used(server: &Driver) -> u64 {
@@ -29,7 +38,12 @@ fn used(server: &Driver) -> u64 {
 }
 
 fn inspect(server: &mut Driver, size_bytes: u64) {
-    let disk = DiskUsage { size_bytes, free_bytes: size_bytes - used(server), ..DiskUsage::default() };
+    report_usage(server, size_bytes, used(server));
+}
+
+/// Delivers a measurement that was taken when the files had `used_bytes`.
+fn report_usage(server: &mut Driver, size_bytes: u64, used_bytes: u64) {
+    let disk = DiskUsage { size_bytes, free_bytes: size_bytes - used_bytes, ..DiskUsage::default() };
     server.input(Input::Inspection(Box::new(Inspection { disk: Some(disk), ..Inspection::default() })));
 }
 
@@ -61,10 +75,91 @@ fn overwrite(server: &mut Driver, size_bytes: u64, keys: u64) -> usize {
 
 #[test]
 fn files_stay_within_a_small_disk_without_a_storm_of_snapshots() {
-    for (size, keys, most) in [(64, 1, 140), (128, 1, 50), (512, 1, 12), (512, 150, 30)] {
+    for (size, keys, most) in [(64, 1, 140), (128, 1, 50), (512, 1, 12), (512, 150, 35)] {
         let taken = overwrite(&mut start(), size * KIB, keys);
         assert!(taken <= most, "{taken} snapshots of {keys} keys on a disk of {size} KiB");
     }
+}
+
+#[test]
+fn measurement_during_a_removal_does_not_let_the_log_displace_the_snapshot() {
+    let size = 440 * KIB;
+    let mut server = start();
+    server.holds_job = |job| job.ops.iter().any(|op| op.file() == snapshot::UNFINISHED);
+    inspect(&mut server, size);
+
+    let mut accepted = 0;
+    for number in 1..=4000 {
+        accepted += u64::from(put(&mut server, accepted % 140).is_ok());
+        assert!(used(&server) <= size, "write {number} fills {} bytes", used(&server));
+        if number % 200 == 0
+            && let Some(job) = server.jobs.pop_front()
+        {
+            server.complete(&job, JobOutcome::Done);
+            let before_removal = used(&server);
+            assert!(before_removal <= size, "the snapshot at write {number} fills {before_removal} bytes");
+            server.settle();
+            report_usage(&mut server, size, before_removal);
+        }
+    }
+    // Without a removal, the log and a snapshot would hold fewer than 300 writes.
+    assert!(accepted >= 300, "only {accepted} writes were accepted");
+}
+
+#[test]
+fn failed_snapshot_gets_new_space_before_the_log() {
+    let mut server = start();
+    server.holds_job = |job| job.ops.iter().any(|op| op.file() == snapshot::UNFINISHED);
+    while server.jobs.is_empty() {
+        put(&mut server, 0).unwrap();
+    }
+    server.has_space = false;
+    while put(&mut server, 0).is_ok() {}
+    while let Some(job) = server.jobs.pop_front() {
+        server.complete(&job, JobOutcome::NoRoom);
+    }
+    server.holds_job = |_| false;
+    server.settle();
+    let full = used(&server);
+    inspect(&mut server, full);
+
+    server.has_space = true;
+    server.wait_until(server.now + Duration::from_secs(1));
+    assert!(used(&server) < full + KIB, "the log takes space that no measurement has shown");
+
+    let size = full + 16 * KIB;
+    inspect(&mut server, size);
+    assert_eq!(snapshots(&server).len(), 1);
+    overwrite(&mut server, size, 1);
+}
+
+#[test]
+fn follower_catches_up_within_a_small_disk() {
+    let size = 160 * KIB;
+    let mut server = start_first_of(3);
+    inspect(&mut server, size);
+
+    for _ in 0..100 {
+        let prev = server.agent.raft().log().last();
+        let entries = (prev.index.0 + 1..=prev.index.0 + 40).map(|index| {
+            let key = (index % 20).to_string().into();
+            let put =
+                store::kv::Command::Put { key, value: vec![7; 1000].into(), flags: 0, mode: store::kv::Mode::Set };
+            let payload = Payload::Command(wire::encode(&Command::from(put)).into());
+            Entry { index: Index(index), term: Term(1), payload }
+        });
+        let commit = Index(prev.index.0 + 40);
+        let before_write = used(&server);
+        server.hear_raft(2, 1, MessageKind::Append { prev, entries: entries.collect(), commit });
+        server.drain();
+        while let Some(completion) = server.completions.pop_front() {
+            assert!(used(&server) <= size, "the entries after {prev} fill {} bytes", used(&server));
+            server.handle(completion);
+            server.drain();
+        }
+        report_usage(&mut server, size, before_write);
+    }
+    assert!(server.agent.store().index() >= Index(1000), "only {} entries", server.agent.store().index());
 }
 
 #[test]

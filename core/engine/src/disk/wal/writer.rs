@@ -132,6 +132,16 @@ impl Writer {
         self.old.iter().map(|segment| segment.bytes).sum::<u64>() + self.current.reserved + self.next_reserved
     }
 
+    /// Returns an upper bound for the growth of the segments through writes that are not durable yet.
+    pub(crate) fn unsynced_growth(&self) -> u64 {
+        if self.stable == self.last_seq {
+            return 0;
+        }
+        let durable = self.extents.front().filter(|extent| extent.seq <= self.stable).copied().unwrap_or_default();
+        let later = self.old.iter().filter(|segment| segment.number >= durable.segment);
+        (later.map(|segment| segment.bytes).sum::<u64>() + self.current.reserved).saturating_sub(durable.bytes)
+    }
+
     /// Limits the size of segments, down to four times the first quantum. Space that is already reserved is still used.
     pub(crate) fn limit_segments(&mut self, bytes: u64) {
         self.segment_limit = bytes.max(4 * self.options.first_quantum).min(self.options.segment_bytes);

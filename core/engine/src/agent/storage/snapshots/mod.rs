@@ -202,7 +202,12 @@ impl Snapshots {
 
     /// Returns the size of all snapshots on disk, including the unfinished ones.
     pub(super) fn disk_bytes(&self) -> u64 {
-        self.on_disk.bytes() + self.own_bytes().unwrap_or(0) + self.receiver.as_ref().map_or(0, Receiver::bytes)
+        self.on_disk.bytes() + self.unfinished_bytes()
+    }
+
+    /// Returns the size of the snapshots that are being written or received.
+    pub(super) fn unfinished_bytes(&self) -> u64 {
+        self.own_bytes().unwrap_or(0) + self.receiver.as_ref().map_or(0, Receiver::bytes)
     }
 
     /// Removes the files that recovery needs only if the newest snapshot is damaged.
