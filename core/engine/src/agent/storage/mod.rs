@@ -174,8 +174,9 @@ impl Storage {
     pub(super) fn has_space(&self, size: usize) -> bool {
         let bytes = self.batch_bytes + size;
         let spare = self.spare_bytes().or_else(|| self.space.burst_bytes(self.used_bytes()));
-        let unreserved = (bytes as u64).saturating_sub(self.writer.ahead());
-        let starves_snapshot = spare.is_some_and(|spare| unreserved > self.space.entry_bytes(spare));
+        let spare = spare.map(|spare| spare.saturating_sub(self.writer.requested_bytes()));
+        let growth = self.writer.growth_by(bytes as u64);
+        let starves_snapshot = spare.is_some_and(|spare| growth > self.space.entry_bytes(spare));
         !self.lacks_reserved_space && self.writer.has_room(bytes) && !starves_snapshot
     }
 

@@ -30,8 +30,7 @@ const SHORT_DIVISOR: u64 = 4;
 /// at most half of the room, so early snapshots write at most 12 bytes for each byte that they free.
 const GAIN_DIVISOR: u64 = 24;
 
-/// The divisor of the room that gives the safety margin of a snapshot in progress. The margin covers an outstanding
-/// reservation, or the reserved end of a segment that a large write skips.
+/// The divisor of the room that gives the safety margin of a snapshot in progress.
 const MARGIN_DIVISOR: u64 = 24;
 
 /// The time for which a refusal limits the room. The log repeats a refused reservation once a second.

@@ -344,8 +344,15 @@ impl Writer {
     }
 
     /// Returns the space that is reserved but not used yet.
-    pub(crate) fn ahead(&self) -> u64 {
+    fn ahead(&self) -> u64 {
         self.ahead_in_current() + self.ahead_in_next()
+    }
+
+    /// Returns by how much a write of `bytes` bytes would grow the files. A write that does not fit into the current
+    /// segment skips the rest of it.
+    pub(crate) fn growth_by(&self, bytes: u64) -> u64 {
+        let stays = self.current.used + bytes <= self.capacity() || !self.may_have_next();
+        bytes.saturating_sub(if stays { self.ahead_in_current() } else { self.ahead_in_next() })
     }
 
     /// Returns the next reservation to request, as a file name and the desired file size. At most one request is
