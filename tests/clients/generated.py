@@ -112,7 +112,7 @@ assert (gone.status_code, gone.parsed) == (500, 'CheckID "service:web-1" does no
 
 # Take a lock.
 LOCK_FLAGS = 3304740253564472344
-session, other = (create_session.sync(client=client, body=models.NewSession(ttl="60s")).id for _ in range(2))
+session, other = (create_session.sync(client=client, body=models.SessionDefinition(ttl="60s")).id for _ in range(2))
 assert write("job/.lock", flags=LOCK_FLAGS, acquire=session) is True
 assert (read("job/.lock").session, read("job/.lock").flags) == (session, LOCK_FLAGS)
 assert write("job/.lock", flags=LOCK_FLAGS, acquire=other) is False

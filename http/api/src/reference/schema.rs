@@ -6,6 +6,9 @@ use super::source::{Field, Source};
 
 /// Returns the schema of a type such as `map<string[]> | null`. Panics if the type names an unknown object.
 pub(super) fn of_type(source: &Source, kind: &str) -> Value {
+    if let Some(item) = kind.strip_prefix('(').and_then(|rest| rest.strip_suffix(")[]")) {
+        return json!({ "type": "array", "items": of_type(source, item) });
+    }
     let choices: Vec<&str> = kind.split(" | ").collect();
     if choices.iter().all(|choice| choice.starts_with('\'')) {
         let words: Vec<_> = choices.iter().map(|choice| choice.trim_matches('\'')).collect();
@@ -13,7 +16,9 @@ pub(super) fn of_type(source: &Source, kind: &str) -> Value {
     }
     if choices.len() > 1 {
         let schemas: Vec<_> = choices.iter().map(|choice| of_type(source, choice)).collect();
-        return json!({ "anyOf": schemas });
+        // OpenAPI Generator gives an `anyOf` a type only if the alternative is `null`.
+        let keyword = if choices.contains(&"null") { "anyOf" } else { "oneOf" };
+        return json!({ keyword: schemas });
     }
     if let Some(item) = kind.strip_suffix("[]") {
         return json!({ "type": "array", "items": of_type(source, item) });
@@ -26,7 +31,7 @@ pub(super) fn of_type(source: &Source, kind: &str) -> Value {
         "number" => json!({ "type": "number", "format": "double" }),
         "integer" => json!({ "type": "integer", "format": "int64" }),
         "unsigned" => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
-        "uint64" => json!({ "type": "integer", "format": "uint64", "minimum": 0 }),
+        "digits" => json!({ "type": "string", "pattern": "^[0-9]+$" }),
         "base64" => json!({ "type": "string", "contentEncoding": "base64" }),
         "duration" => json!({ "type": "string", "format": "go-duration" }),
         "time" => json!({ "type": "string", "format": "date-time" }),

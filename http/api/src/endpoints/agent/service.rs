@@ -71,7 +71,7 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
         let add_tags = fields.texts("AddTags").unwrap_or_default();
         let remove_tags = fields.texts("RemoveTags").unwrap_or_default();
         let meta = fields.pairs("Meta");
-        let set_meta = fields.pairs("SetMeta").unwrap_or_default();
+        let set_meta = fields.pairs("Setmeta").unwrap_or_default();
         let remove_meta = fields.texts("RemoveMeta").unwrap_or_default();
         let weights = fields.object("Weights", |weights| {
             ["Passing", "Warning"].map(|name| weights.has(name).then(|| weights.number(name)))
