@@ -1,4 +1,4 @@
-//! Records the git commit of a release build for `src/revision.rs`. `lictor-madsim` links to this file.
+//! Records the git commit of a release build for `src/commands/revision.rs`. `lictor-madsim` links to this file.
 //!
 //! The script does not depend on git's files, because each of its runs rebuilds the library.
 

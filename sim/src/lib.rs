@@ -41,39 +41,28 @@
 //! verifies the other (see [`Kernel`](run::Kernel)).
 
 pub mod check;
-pub mod cluster;
-pub mod coverage;
-pub mod event_log;
 pub mod experiment;
-pub mod explain;
-pub mod fault;
-pub mod guest;
-mod kernel;
-mod newcomer;
-mod plan_file;
-mod rest;
-pub mod run;
-pub mod scenario;
-#[doc(hidden)]
-pub mod shared;
-pub mod shrink;
-pub mod stats;
-pub mod swarm;
-#[doc(hidden)]
-pub mod tally;
-mod testing;
-mod validate;
-pub mod violation;
-pub mod wan;
-pub mod workload;
+mod harness;
+mod plans;
+mod runs;
+mod traffic;
+mod world;
 
 pub use check::{CheckOutcome, Checker};
-pub use cluster::Cluster;
-pub use kernel::history::Outcome;
-pub use kernel::plan::{self, Plan};
-pub use kernel::trace::Trace;
-pub use kernel::{Answer, Ask, OpenCall, Phase, World};
-pub use run::{Report, Simulation};
-pub use testing::{Sim, Test, TestFailure};
-pub use violation::{Subject, Violation};
-pub use workload::Workload;
+pub use harness::cluster::{self, Cluster};
+#[doc(hidden)]
+pub use harness::shared;
+pub use harness::testing::{Sim, Test, TestFailure};
+pub use plans::{coverage, scenario};
+pub use runs::run::{self, Report, Simulation};
+pub use runs::{explain, shrink, swarm, wan};
+pub use traffic::guest;
+pub use traffic::workload::{self, Workload};
+pub use world::kernel::history::Outcome;
+pub use world::kernel::plan::{self, Plan};
+pub use world::kernel::trace::Trace;
+pub use world::kernel::{Answer, Ask, OpenCall, Phase, World};
+#[doc(hidden)]
+pub use world::tally;
+pub use world::violation::{self, Subject, Violation};
+pub use world::{event_log, fault, stats};

@@ -470,7 +470,7 @@ fn source_files_stay_within_the_line_limit() {
 /// The conversions from bytes accept it, and still refuse CR, LF and NUL.
 #[test]
 fn header_values_are_built_from_bytes() {
-    let folders = ["runtime", "http", "cli", "sim/src/guest", "sim/src/programs"];
+    let folders = ["runtime", "http", "cli", "sim/src/traffic/guest", "sim/src/commands/programs"];
     let mut found = Vec::new();
     for file in folders.into_iter().flat_map(|folder| rust_files(&root().join(folder))) {
         let text = fs::read_to_string(&file).expect("a source file");

@@ -1,1 +1,1 @@
-../../src/revision.rs
+../../src/commands/revision.rs

@@ -1,1 +1,1 @@
-../../src/seed_options.rs
+../../src/commands/seed_options.rs

@@ -10,10 +10,10 @@ use lictor_core::recovery::bootstrap;
 use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::history::entries_of;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::history::entries_of;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// A key that every snapshot for a bootstrap contains.
 pub(crate) const SAVED_KEY: &[u8] = b"saved";

@@ -5,11 +5,11 @@
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::kernel::host::Work;
-use crate::plan::Plan;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::kernel::host::Work;
+use crate::world::kernel::plan::Plan;
 
 /// A measurement at one point in time. It holds the total work of each host and the total client load so far.
 #[derive(Debug)]

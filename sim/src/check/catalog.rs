@@ -17,8 +17,8 @@ use lictor_core::store::{QueryResult, Store, StoreQuery};
 use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
-use crate::tally::exempts;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 use crate::{require, violation};
 
 /// A checker that runs once, when the simulation ends. It compares the catalog with gossip and with the agents'

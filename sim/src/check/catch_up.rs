@@ -10,10 +10,11 @@ use lictor_core::raft::Event;
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::fault::routine::Bandwidth;
-use crate::kernel::{OpenCall, World};
-use crate::{require, tally};
+use crate::require;
+use crate::world::event_log::name;
+use crate::world::fault::routine::Bandwidth;
+use crate::world::kernel::{OpenCall, World};
+use crate::world::tally;
 
 /// The maximum number of snapshots that one leader may send to the same follower. The limit applies only if the
 /// follower has enough bandwidth to catch up.

@@ -17,9 +17,9 @@ use lictor_core::status::Kind;
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// The difference in seconds up to which two clocks clearly agree, and from which they clearly disagree.
 const CLOSE_S: u64 = 45;

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::CheckOutcome;
 use super::window::Window;
-use crate::kernel::World;
-use crate::kernel::remote::datacenter_name;
-use crate::tally::{checked, exempts};
+use crate::world::kernel::World;
+use crate::world::kernel::remote::datacenter_name;
+use crate::world::tally::{checked, exempts};
 use crate::{require, violation};
 pub(crate) use batches::{Batches, Resumed};
 

@@ -12,11 +12,11 @@ use lictor_core::raft::{Message, MessageKind};
 use lictor_core::rpc::{Body, Envelope};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::kernel::disk::Disk;
-use crate::kernel::host::recover;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::kernel::disk::Disk;
+use crate::world::kernel::host::recover;
 
 /// The checker of deleted files.
 #[derive(Debug)]

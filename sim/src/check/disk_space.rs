@@ -16,9 +16,9 @@ use lictor_core::status::{Kind, Level};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// The time after which a server with a full disk has removed what it can.
 const CLEANUP_TIME: Duration = Duration::from_secs(3);

@@ -19,9 +19,9 @@ use lictor_core::time::{Duration, Instant};
 
 use super::names::dns::{Asked, Judge, Subject};
 use super::{CheckOutcome, Checker};
-use crate::event_log;
-use crate::kernel::World;
-use crate::kernel::rng::RngExt as _;
+use crate::world::event_log;
+use crate::world::kernel::World;
+use crate::world::kernel::rng::RngExt as _;
 use crate::{require, violation};
 
 /// Number of steps between two DNS queries.

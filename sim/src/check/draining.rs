@@ -3,9 +3,9 @@
 use lictor_core::api::{Error, Request, kv};
 
 use crate::check::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// A checker that verifies two things about an agent's open calls:
 ///

@@ -4,9 +4,9 @@ use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// A checker that inspects vote requests.
 #[derive(Debug)]

@@ -33,9 +33,9 @@ use lictor_core::time::Instant;
 
 use super::CheckOutcome;
 use super::model::Model;
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::tally::exempts;
 use crate::{require, violation};
 use intent::Intent;
 use interference::{has_retried, is_cut_short, is_rewritten, is_rewritten_in, is_valid_reason, may_be_denied};

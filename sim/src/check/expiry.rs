@@ -11,8 +11,8 @@ use lictor_core::time::{Duration, Instant};
 use lictor_model::Step;
 
 use super::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// The longest TTL whose end a run waits for.
 pub(crate) const LONGEST_TTL: Duration = Duration::from_secs(25);

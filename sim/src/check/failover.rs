@@ -14,13 +14,13 @@ use lictor_core::time::{Duration, Instant};
 
 use super::needless_failures::involves_other_datacenters;
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::fault::connections::{CutFromServers, Reset};
-use crate::fault::machines::Crash;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::fault::connections::{CutFromServers, Reset};
+use crate::world::fault::machines::Crash;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The time that an agent gets to find a new leader, or to learn that the cluster has formed.
 const DISCOVERY: Duration = Duration::from_secs(3);

@@ -14,14 +14,14 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log;
-use crate::event_log::name;
-use crate::fault::Severity;
-use crate::fault::disks::FullDisk;
-use crate::fault::network::{LONGEST_MILD_MS, Partition};
-use crate::kernel::{Answer, OpenCall, World};
-use crate::plan::Plan;
 use crate::require;
+use crate::world::event_log;
+use crate::world::event_log::name;
+use crate::world::fault::Severity;
+use crate::world::fault::disks::FullDisk;
+use crate::world::fault::network::{LONGEST_MILD_MS, Partition};
+use crate::world::kernel::plan::Plan;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// How many times in a row a leader may backtrack by a single entry. A leader backtracks to find the last entry that
 /// matches a follower's log. With the follower's hints, it should need only one step per conflicting term.
@@ -207,7 +207,7 @@ impl Checker for FastPaths {
         let lacks_tokens = matches!(call.call.request, lictor_core::api::Request::Event(_))
             && world.hosts[call.host].config.acl.is_on()
             && has_led.is_some_and(|(_, since)| call.invoked < since + world.election_time());
-        if crate::tally::exempts("fast-path/no-error-with-leader", is_lost && lacks_tokens) {
+        if crate::world::tally::exempts("fast-path/no-error-with-leader", is_lost && lacks_tokens) {
             return Ok(());
         }
         require!(

@@ -7,9 +7,9 @@ use lictor_core::api::{Request, agent};
 use lictor_core::id::CallId;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// The metadata key that the covered updates set.
 pub(crate) const UPDATED: &str = "updated";

@@ -3,9 +3,9 @@
 use lictor_core::id::Index;
 
 use super::{CheckOutcome, Checker};
-use crate::fault::strangers::OLD_AGENT_KEY;
-use crate::kernel::World;
 use crate::require;
+use crate::world::fault::strangers::OLD_AGENT_KEY;
+use crate::world::kernel::World;
 
 /// The checker for the floor.
 #[derive(Debug)]

@@ -21,8 +21,8 @@ use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log;
-use crate::kernel::World;
+use crate::world::event_log;
+use crate::world::kernel::World;
 use crate::{require, violation};
 
 /// A checker that verifies, at the end of a run, that all agents see each other.

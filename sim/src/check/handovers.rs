@@ -17,10 +17,10 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, envelope_in};
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::kernel::disturbances::{Cause, Channel};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::kernel::disturbances::{Cause, Channel};
 
 /// The time without gossip after which a server counts as deaf.
 const DEAF_AFTER: Duration = Duration::from_secs(2);

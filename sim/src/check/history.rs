@@ -14,9 +14,9 @@ use lictor_model::{State, Step};
 use super::replies::{is_modeled, learn};
 use super::window::sees_everything;
 use super::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The prefix that [`NARROW_TOKEN`] may write.
 pub(crate) const PREFIX: &str = "hist/";

@@ -9,10 +9,10 @@
 use lictor_core::id::CallId;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::history::entries_of;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::history::entries_of;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// A checker that is idle until the operator makes a mistake.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Runs the internal invariant checks of an agent, its open calls, its gossip pool and its registrations.
 
 use super::{CheckOutcome, Checker};
-use crate::kernel::World;
+use crate::world::kernel::World;
 
 /// The number of agent steps between two checks. Checking every step would be slow, because each check scans all
 /// members and registrations. Most broken invariants stay broken. Those of pending writes and waits are only sampled.

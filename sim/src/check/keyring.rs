@@ -13,10 +13,10 @@ use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::{CheckOutcome, Checker, envelope_in};
-use crate::kernel::remote::datacenter_name;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::remote::datacenter_name;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The maximum delay before a command with an unknown outcome takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(60);

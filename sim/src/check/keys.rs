@@ -11,12 +11,13 @@ use lictor_core::time::{Duration, Instant};
 
 use super::linear::{self, Finding, OutsideWrite, Witness};
 use super::{CheckOutcome, Checker, watch};
-use crate::event_log::Part;
-use crate::kernel::history::{OpId, Outcome, describe};
-use crate::kernel::{Answer, OpenCall, Phase, World};
-use crate::plan::Plan;
-use crate::violation::{Subject, Violation};
-use crate::{tally, violation};
+use crate::violation;
+use crate::world::event_log::Part;
+use crate::world::kernel::history::{OpId, Outcome, describe};
+use crate::world::kernel::plan::Plan;
+use crate::world::kernel::{Answer, OpenCall, Phase, World};
+use crate::world::tally;
+use crate::world::violation::{Subject, Violation};
 
 /// Maximum duration of an operation when there are no faults and no election is needed.
 const LIVENESS_BOUND: Duration = Duration::from_secs(3);

@@ -17,10 +17,10 @@ use lictor_core::time::{Duration, Instant};
 use super::session::DRIFT_PERCENT;
 use super::session_log::Promises;
 use super::{CheckOutcome, Checker, envelope_in};
-use crate::event_log::name;
-use crate::kernel::disturbances::Cause;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::disturbances::Cause;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// The interval between two searches for overdue records.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -10,11 +10,11 @@ use lictor_core::id::{CallId, Term};
 use lictor_core::time::Instant;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::host::server_of;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::host::server_of;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// A checker for leases and leadership transfers.
 #[derive(Debug, Default)]

@@ -18,12 +18,12 @@ use lictor_core::time::{Duration, Instant};
 
 use super::access::is_denied_while_down;
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::history::{Outcome, outcome_of_error};
-use crate::kernel::overload::Flood;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::history::{Outcome, outcome_of_error};
+use crate::world::kernel::overload::Flood;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The name of the runaway client's node and service, and the start of its records' names.
 pub(crate) const RUNAWAY: &str = "runaway";

@@ -30,8 +30,8 @@ use lictor_core::api::{Consistency, Response};
 use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
-use crate::kernel::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
-use crate::tally;
+use crate::world::kernel::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
+use crate::world::tally;
 pub(crate) use outside::OutsideWrite;
 
 /// The maximum number of states that the linearizability search tracks at once. The search gives up beyond this limit.

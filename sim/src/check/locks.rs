@@ -12,9 +12,9 @@ use lictor_model::agrees;
 use super::session::DRIFT_PERCENT;
 use super::session_log::Promises;
 use super::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The time that a leader may take to commit the end of a session or of a lock delay.
 const SLACK: Duration = Duration::from_secs(4);

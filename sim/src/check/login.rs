@@ -14,10 +14,10 @@ use lictor_model::acl::{Claims, Tables};
 
 use super::access::{AccessPlan, DownPolicy, Judges, Ledger, acl_states, is_local_call, secret_of};
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The default `ClockSkewLeeway`.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);

@@ -7,9 +7,9 @@ use lictor_core::time::Duration;
 use lictor_model::Timeline;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// The first protocol in which soft memory limits can lower the default quota.
 const SOFT_LIMITS_SINCE: Protocol = Protocol::V13;

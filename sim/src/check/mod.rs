@@ -70,10 +70,10 @@ pub(crate) mod window;
 use lictor_core::io::Input;
 use lictor_core::rpc::Envelope;
 
-pub use crate::kernel::checker::{CheckOutcome, Checker};
-pub(crate) use crate::kernel::ensure;
-pub(crate) use crate::kernel::oracle::{lock, model, raft, session};
-use crate::plan::Plan;
+pub use crate::world::kernel::checker::{CheckOutcome, Checker};
+pub(crate) use crate::world::kernel::ensure;
+pub(crate) use crate::world::kernel::oracle::{lock, model, raft, session};
+use crate::world::kernel::plan::Plan;
 
 /// The longest latency at which the rules about health apply. Only a hand-written plan has a slower network.
 const LAN_LATENCY_US: u64 = 50_000;
@@ -91,12 +91,12 @@ fn judges_health(plan: &Plan) -> bool {
     let Some(pool) = &plan.pool else { return false };
     let has_more_than_keys = pool.services > 0
         || plan.workload_keys().any(|key| !["cleanup", "scaling", "server_names"].contains(&key.as_str()))
-        || crate::fault::fleet::is_planned(plan);
+        || crate::world::fault::fleet::is_planned(plan);
     has_more_than_keys && plan.network.latency_us.1 + plan.network.jitter_us <= LAN_LATENCY_US
 }
 
-/// Returns the checkers used in every run. The [kernel](crate::kernel) checks raft's safety properties before these
-/// checkers run.
+/// Returns the checkers used in every run. The [kernel](crate::world::kernel) checks raft's safety properties before
+/// these checkers run.
 pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
     let mut checkers: Vec<Box<dyn Checker>> = vec![
         Box::new(stores::Stores::default()),

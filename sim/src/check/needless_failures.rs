@@ -8,11 +8,11 @@ use lictor_core::id::CallId;
 
 use super::events::filters::WRITE_RETRY;
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::fault::routine::FullDisks;
-use crate::kernel::{Answer, OpenCall, World};
-use crate::tally::exempts;
 use crate::violation;
+use crate::world::event_log::name;
+use crate::world::fault::routine::FullDisks;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// A checker for the errors returned to clients.
 #[derive(Debug)]

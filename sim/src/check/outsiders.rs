@@ -4,10 +4,10 @@ use lictor_core::id::Index;
 use lictor_core::rpc::Envelope;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::fault::outsiders::{OUTSIDER, OUTSIDER_ID};
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::fault::outsiders::{OUTSIDER, OUTSIDER_ID};
+use crate::world::kernel::World;
 
 const RULE: &str = "access/outsider-ignored";
 

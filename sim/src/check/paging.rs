@@ -10,9 +10,10 @@ use lictor_core::id::{CallId, Index};
 use lictor_core::time::Instant;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
-use crate::{require, tally};
+use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally;
 
 /// The secret of a token that may read only some of the keys.
 pub(crate) const NARROW_TOKEN: &str = "expiry-reader";

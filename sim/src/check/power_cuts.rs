@@ -25,12 +25,12 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::wal;
 
 use super::{CheckOutcome, Checker, snapshot};
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::kernel::disk::{Disk, SECTOR};
-use crate::kernel::host::persisted;
-use crate::kernel::rng::{Stream, stream};
-use crate::plan::Plan;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::kernel::disk::{Disk, SECTOR};
+use crate::world::kernel::host::persisted;
+use crate::world::kernel::plan::Plan;
+use crate::world::kernel::rng::{Stream, stream};
 use crate::{require, violation};
 
 /// The number of bytes that sampled checks may read, for each step of a server.

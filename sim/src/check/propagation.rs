@@ -19,12 +19,12 @@ use lictor_core::time::{Duration, Instant};
 
 use super::catalog::{checks_agree, synced, written_nodes};
 use super::{CheckOutcome, Checker};
-use crate::event_log;
-use crate::fault::Severity;
-use crate::kernel::{Answer, OpenCall, World};
-use crate::plan::Plan;
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log;
+use crate::world::fault::Severity;
+use crate::world::kernel::plan::Plan;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The deadline for an update to reach all members, in gossip intervals.
 const GOSSIP_ROUNDS: u32 = 20;

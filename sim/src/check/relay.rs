@@ -10,10 +10,10 @@ use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log;
-use crate::kernel::World;
-use crate::plan::Plan;
 use crate::require;
+use crate::world::event_log;
+use crate::world::kernel::World;
+use crate::world::kernel::plan::Plan;
 
 /// The minimum number of times that an agent transmits each broadcast. An agent that sends this many packets in one
 /// step could queue a broadcast and finish sending it within that step. The checker would then never see the broadcast

@@ -16,11 +16,11 @@ use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
 use super::{CheckOutcome, Checker, envelope_in};
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::World;
-use crate::kernel::disturbances::Cause;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::World;
+use crate::world::kernel::disturbances::Cause;
 
 const CHUNK_BYTES: usize = 16 << 10;
 

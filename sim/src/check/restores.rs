@@ -12,8 +12,8 @@ use lictor_core::store::image::Scanner;
 use uuid::Uuid;
 
 use super::CheckOutcome;
-use crate::kernel::World;
 use crate::require;
+use crate::world::kernel::World;
 
 /// Returns the origin that an image records. In a simulation, only the simulated cluster records one.
 fn origin_of(chunks: &[Bytes]) -> Option<Origin> {

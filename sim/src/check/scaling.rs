@@ -24,10 +24,10 @@ use lictor_core::time::Instant;
 use super::catalog::written_nodes;
 use super::session::DRIFT_PERCENT;
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// The checker of bootstraps, of the last voter's leave, and of the removal of ephemeral nodes.
 #[derive(Debug, Default)]

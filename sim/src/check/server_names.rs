@@ -21,9 +21,9 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// The checker of the decision and its effects.
 #[derive(Debug, Default)]

@@ -14,8 +14,8 @@ use super::lock::delay_is_over;
 use super::model::{Model, SessionEvent};
 use super::session::End;
 use super::{CheckOutcome, Checker};
-use crate::event_log::Kind;
-use crate::kernel::{Answer, OpenCall, World, log_event};
+use crate::world::event_log::Kind;
+use crate::world::kernel::{Answer, OpenCall, World, log_event};
 use owners::Owners;
 pub(super) use promises::Promises;
 

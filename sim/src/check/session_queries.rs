@@ -9,10 +9,10 @@ use lictor_core::time::Duration;
 
 use super::session::DRIFT_PERCENT;
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// Maximum time between a change and the response to a blocking query when there are no faults.
 const BOUND: Duration = Duration::from_secs(23);

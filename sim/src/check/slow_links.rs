@@ -8,10 +8,10 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::Instant;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::fault::routine::Bandwidth;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::fault::routine::Bandwidth;
+use crate::world::kernel::World;
 
 /// The bytes that may be sent in addition to 1.2 times the replies. An agent may try another server when the link
 /// first slows down.

@@ -10,9 +10,9 @@ use lictor_model::acl::Tables;
 
 use super::CheckOutcome;
 use super::model::Model;
-use crate::kernel::World;
-use crate::plan::{KEYS, PREFIXES};
 use crate::require;
+use crate::world::kernel::World;
+use crate::world::kernel::plan::{KEYS, PREFIXES};
 
 /// Compares a store with the model's state at the store's index.
 pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
@@ -52,7 +52,7 @@ fn compare(store: &Store, model: &Model, acl_records: fn(&Tables) -> Tables) -> 
     );
     check_sizes(store)?;
     let state = model.at(at);
-    if crate::tally::exempts("store/tables-match-log", state.is_incomplete) {
+    if crate::world::tally::exempts("store/tables-match-log", state.is_incomplete) {
         return Ok(());
     }
     let (table, difference) = state.compare(store).err().unwrap_or_default();

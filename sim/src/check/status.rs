@@ -16,10 +16,10 @@ use lictor_core::status::{Inspection, Kind, Level, Observations, Validity};
 use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::tally::exempts;
 
 pub(crate) const DAY: Duration = Duration::from_hours(24);
 

@@ -13,9 +13,9 @@ use lictor_core::id::Index;
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, snapshot};
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::kernel::history::{Outcome, describe_outcome, entries_of};
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::kernel::history::{Outcome, describe_outcome, entries_of};
 use crate::{require, violation};
 
 /// The smallest number of entries between two routine comparisons of a store with the model.

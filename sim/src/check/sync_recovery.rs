@@ -18,10 +18,10 @@ use lictor_core::time::{Duration, Instant};
 use super::propagation::has_twins;
 use super::visibility::{Key, Row, local_rows, shows};
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 const RULE: &str = "registration/backoff-ends";
 

@@ -19,10 +19,10 @@ use lictor_model::State;
 
 use super::propagation::{AFTER_RESTORE, has_twins};
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 const VISIBLE: &str = "registration/visible";
 

@@ -12,9 +12,9 @@ use lictor_model::State;
 
 use super::window::{Window, sees_everything};
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{OpenCall, World};
-use crate::tally::{self, exempts};
+use crate::world::event_log::name;
+use crate::world::kernel::{OpenCall, World};
+use crate::world::tally::{self, exempts};
 use crate::{require, violation};
 
 /// The maximum delay before a blocking query wakes after its result changes. Only cached queries and queries that need

@@ -12,9 +12,10 @@ use lictor_core::time::{Duration, Instant};
 
 use super::CheckOutcome;
 use super::model::Model;
-use crate::event_log::name;
-use crate::kernel::history::{Op, index_of, read_options};
-use crate::{require, tally, violation};
+use crate::world::event_log::name;
+use crate::world::kernel::history::{Op, index_of, read_options};
+use crate::world::tally;
+use crate::{require, violation};
 
 /// The maximum difference between agent clocks and simulated time, in percent. This allows 2 % for each of two clocks,
 /// plus 1 % for rounding.

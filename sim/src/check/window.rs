@@ -9,7 +9,7 @@ use lictor_core::time::Instant;
 use lictor_model::State;
 
 use super::{CheckOutcome, Checker};
-use crate::kernel::{OpenCall, World};
+use crate::world::kernel::{OpenCall, World};
 
 /// The history of each datacenter, which the checkers of all datacenters share.
 type Histories = BTreeMap<String, History>;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::time::{Duration, Instant};
 
-use crate::kernel::{OpenCall, World};
+use crate::world::kernel::{OpenCall, World};
 
 /// The change of a clock's offset that starts a new period. Smaller changes widen the current one.
 const STEP: Duration = Duration::from_millis(500);

@@ -22,10 +22,10 @@ use lictor_model::acl::Rights;
 use super::ledger::{Ledger, acl_states, changes_acl, secret_of};
 use super::{Judges, is_local_call, is_refusal};
 use crate::check::{CheckOutcome, Checker};
-use crate::kernel::history::{concerns, writer_of};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::history::{concerns, writer_of};
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The checker of one datacenter.
 #[derive(Debug, Default)]

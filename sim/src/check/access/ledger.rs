@@ -10,7 +10,7 @@ use lictor_model::acl::{Rights, Tables};
 use lictor_model::{State, Step};
 
 use super::clocks::{Clocks, Judges};
-use crate::kernel::{OpenCall, World};
+use crate::world::kernel::{OpenCall, World};
 
 /// The prefix of a marker string. Each marker identifies an [`Attempt`] in requests and log entries.
 const MARK: &str = "attempt-";

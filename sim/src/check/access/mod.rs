@@ -49,8 +49,8 @@ pub(crate) use records::ResetFiles;
 use replies::{Context, Shown};
 
 use super::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
-use crate::tally::{checked, exempts};
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::{checked, exempts};
 use crate::{require, violation};
 pub use settings::{AccessPlan, DownPolicy};
 pub(crate) use settings::{EXTERNAL, TENANT};
@@ -420,7 +420,7 @@ impl Checker for AccessControl {
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
-        let is_settled = !matches!(answer.clone().outcome(), crate::Outcome::Unknown(_));
+        let is_settled = !matches!(answer.clone().outcome(), crate::world::kernel::history::Outcome::Unknown(_));
         self.note_deletion(id, call, is_settled.then(|| world.now()));
         let Answer::Reply(reply) = answer else {
             if is_local_write(call) {

@@ -15,9 +15,9 @@ use lictor_model::acl::{Tables, agrees, validation};
 use super::ledger::{Ledger, acl_states, changes_acl, secret_of};
 use super::{is_about_auth_methods, is_local_call};
 use crate::check::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The indexes that an operator has written to `acl-bootstrap-reset` files.
 #[derive(Debug, Default)]

@@ -23,8 +23,8 @@ use uuid::Uuid;
 
 use super::{Ledger, states_around};
 use crate::check::{CheckOutcome, Checker};
-use crate::kernel::World;
 use crate::require;
+use crate::world::kernel::World;
 
 /// The checker of one datacenter.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-use crate::plan::{ACCESS_KEY, Plan};
+use crate::world::kernel::plan::{ACCESS_KEY, Plan};
 
 /// The name of the tenant's service, which also appears in the names of the tenant's other objects.
 pub(crate) const TENANT: &str = "payroll";

@@ -27,12 +27,12 @@ use lictor_model::State;
 
 use super::catalog::written_nodes;
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::disturbances::Cause;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::disturbances::Cause;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 use status::Connections;
 
 /// The ID of the service that is always healthy.

@@ -7,9 +7,9 @@ use lictor_core::id::{Index, PeerId};
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 
-use crate::fault::fleet::Blackout;
-use crate::kernel::World;
-use crate::kernel::host::Host;
+use crate::world::fault::fleet::Blackout;
+use crate::world::kernel::World;
+use crate::world::kernel::host::Host;
 
 /// The longest downtime of a restart that keeps an agent's status.
 const QUICK_RESTART: Duration = Duration::from_millis(500);

@@ -7,11 +7,11 @@ use lictor_core::time::{Duration, Instant};
 
 use super::Sample;
 use super::quorum::is_linked;
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::CheckOutcome;
-use crate::kernel::disturbances::Channel;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::CheckOutcome;
+use crate::world::kernel::disturbances::Channel;
 
 /// The time for two confirmations, each of which may wait ten seconds for a successor with the same name.
 const CONFIRMS_WITHIN: Duration = Duration::from_secs(25);

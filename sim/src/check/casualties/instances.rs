@@ -13,12 +13,12 @@ use lictor_core::time::{Duration, Instant};
 
 use super::quorum::is_linked;
 use super::{CHECK, CHECK_INTERVAL, SERVICE, Sample, WRITES_WITHIN};
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::disturbances::{Cause, Channel};
-use crate::kernel::{CheckOutcome, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::disturbances::{Cause, Channel};
+use crate::world::kernel::{CheckOutcome, World};
+use crate::world::tally::exempts;
 
 const LEAVES: &str = "casualty/service-leaves";
 const RETURNS: &str = "casualty/service-returns";

@@ -4,8 +4,8 @@
 use lictor_core::id::Term;
 use lictor_core::time::Instant;
 
-use crate::kernel::World;
-use crate::kernel::disturbances::{Cause, Channel};
+use crate::world::kernel::World;
+use crate::world::kernel::disturbances::{Cause, Channel};
 
 /// A leader whose quorum works.
 #[derive(Debug)]

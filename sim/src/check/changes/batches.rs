@@ -14,8 +14,8 @@ use lictor_model::{State, Step};
 use super::{Rows, Selectors, everything};
 use crate::check::CheckOutcome;
 use crate::check::window::Window;
-use crate::kernel::{OpenCall, World};
 use crate::require;
+use crate::world::kernel::{OpenCall, World};
 
 /// The number of events per batch that are checked individually. The client's state is compared with the store after
 /// each of the first `COMPARED_EVENTS` events, and always at the end of the batch.

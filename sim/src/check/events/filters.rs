@@ -14,10 +14,10 @@ use lictor_core::api::{Error, EventFilter, Reply, Response};
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::CheckOutcome;
-use crate::kernel::disturbances::Cause;
-use crate::kernel::{OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::disturbances::Cause;
+use crate::world::kernel::{OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The time after which an agent has repeated a write that found its disk full.
 pub(crate) const WRITE_RETRY: Duration = Duration::from_secs(6);

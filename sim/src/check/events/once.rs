@@ -7,9 +7,9 @@ use lictor_core::time::Instant;
 use uuid::Uuid;
 
 use crate::check::{CheckOutcome, Checker};
-use crate::event_log;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log;
+use crate::world::kernel::World;
 
 /// The checker for repeated events.
 #[derive(Debug, Default)]

@@ -1,9 +1,9 @@
 //! Checks the size of the buffers in which agents collect the output of jobs.
 
 use crate::check::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// The size to which an agent raises a smaller `inbox_bytes`.
 const MIN_INBOX_BYTES: usize = 64 << 10;

@@ -12,8 +12,8 @@ use super::reachability::{are_connected, is_served};
 use super::requests::{Requests, Retried};
 use super::timeline::Timeline;
 use crate::check::CheckOutcome;
-use crate::kernel::World;
-use crate::tally::{self, exempts};
+use crate::world::kernel::World;
+use crate::world::tally::{self, exempts};
 use crate::{require, violation};
 
 /// A datacenter that does not exist.

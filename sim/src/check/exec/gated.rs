@@ -15,9 +15,9 @@ use lictor_model::State;
 use crate::check::CheckOutcome;
 use crate::check::model::Model;
 use crate::check::window::Window;
-use crate::kernel::World;
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::World;
+use crate::world::tally::exempts;
 
 /// The name of the service that rollouts restart. It starts with `many-` because the simulated ACLs require that prefix
 /// for services defined in configuration files.

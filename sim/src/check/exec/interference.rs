@@ -14,8 +14,8 @@ use super::reachability::is_served;
 use crate::check::CheckOutcome;
 use crate::check::model::Model;
 use crate::check::window::Window;
-use crate::kernel::World;
 use crate::require;
+use crate::world::kernel::World;
 
 /// The time for which an agent retries the writes of a job.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

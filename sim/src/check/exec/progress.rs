@@ -8,9 +8,9 @@ use lictor_core::time::{Duration, Instant};
 use super::coordinator::CoordinatorCheck;
 use super::{Jobs, Run, RunState};
 use crate::check::CheckOutcome;
-use crate::kernel::World;
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::World;
+use crate::world::tally::exempts;
 
 /// The time allowed for one step. It covers the delay of a partial chunk, and two retransmissions into a full inbox.
 const STEP_TIME: Duration = Duration::from_secs(3);

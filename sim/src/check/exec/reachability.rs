@@ -8,8 +8,8 @@ use lictor_core::io::{Input, Notice};
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::{CheckOutcome, Checker};
-use crate::kernel::World;
-use crate::kernel::disturbances::{Cause, Channel};
+use crate::world::kernel::World;
+use crate::world::kernel::disturbances::{Cause, Channel};
 
 /// The time within which a server that keeps up commits an entry.
 const COMMIT_TIME: Duration = Duration::from_millis(150);

@@ -17,9 +17,9 @@ use lictor_model::acl::Tables;
 use super::rows::{Row, normalized, result, rows_of};
 use crate::check::window::{Window, sees_everything, unwrapped};
 use crate::check::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The time within which a change on all servers reaches a blocked query.
 const WAKE_WITHIN: Duration = Duration::from_secs(2);

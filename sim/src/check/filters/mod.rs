@@ -23,11 +23,11 @@ use lictor_model::State;
 use super::wakes::{Overdue, own_state};
 use super::window::{Window, sees_everything, unwrapped};
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::oracle::session::DRIFT_PERCENT;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::oracle::session::DRIFT_PERCENT;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 use rows::{Row, instances_for, normalized, result, rows_of};
 
 /// The time that a secondary datacenter may need to resolve a token. A query blocks only afterwards, so until then any

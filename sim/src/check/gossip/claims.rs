@@ -9,7 +9,7 @@ use lictor_core::io::PoolEvent;
 use super::step::{Change, Claim, Step, rank};
 use crate::check::CheckOutcome;
 use crate::require;
-use crate::tally::exempts;
+use crate::world::tally::exempts;
 
 /// A rise of an incarnation or a Lamport time that is well within the bounded step.
 const PLAUSIBLE_RISE: u64 = 10_000;

@@ -13,10 +13,10 @@ use uuid::Uuid;
 use super::step::{Observed, Step};
 use crate::check::CheckOutcome;
 use crate::check::events::filters::{WRITE_RETRY, is_match};
-use crate::kernel::World;
-use crate::kernel::disk::Disk;
-use crate::kernel::disturbances::Cause;
 use crate::require;
+use crate::world::kernel::World;
+use crate::world::kernel::disk::Disk;
+use crate::world::kernel::disturbances::Cause;
 
 /// The file with the Lamport times of intents and events.
 const CLOCKS: &str = "agent/clocks";

@@ -13,9 +13,9 @@ use lictor_core::time::{Duration, Instant};
 
 use super::step::{Change, Step, rank, refusals};
 use crate::check::CheckOutcome;
-use crate::kernel::disturbances::{Cause, Channel};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::disturbances::{Cause, Channel};
+use crate::world::tally::exempts;
 
 /// A ping that an agent has sent as a datagram.
 #[derive(Debug)]

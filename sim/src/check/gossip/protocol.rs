@@ -21,10 +21,10 @@ use super::replies::Replies;
 use super::step::{Snapshot, Step, Traffic};
 use super::suspicions::Suspicions;
 use crate::check::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::kernel::fault::COPY_PREFIX;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::kernel::fault::COPY_PREFIX;
 
 /// The number of agents that are observed. The cost of each grows with the size of the pool.
 const MAX_OBSERVED: usize = 16;

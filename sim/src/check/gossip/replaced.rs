@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::gossip::Name;
 use lictor_core::id::{Index, PeerId};
 
-use crate::kernel::World;
+use crate::world::kernel::World;
 
 /// The history of the committed voters.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use lictor_core::io::PoolEvent;
 use lictor_core::time::Instant;
 use uuid::Uuid;
 
-use crate::kernel::World;
+use crate::world::kernel::World;
 
 /// A message that an agent has received from `peer`, or sent to it.
 #[derive(Debug)]

@@ -29,9 +29,9 @@ use lictor_core::registrations::RegistrationEvent;
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::workload::CheckRunEvent;
-use crate::kernel::{OpenCall, World};
+use crate::world::event_log::name;
+use crate::world::kernel::workload::CheckRunEvent;
+use crate::world::kernel::{OpenCall, World};
 use crate::{require, violation};
 use model::Model;
 pub(crate) use model::REPORT;

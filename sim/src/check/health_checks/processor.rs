@@ -9,9 +9,9 @@ use lictor_core::io::{CheckResult, CheckRun, Input};
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::CheckOutcome;
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// The number of checks on the processor.
 const CHECKS: usize = 20;

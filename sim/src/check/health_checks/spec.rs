@@ -12,7 +12,7 @@ use lictor_core::check_run::{CheckKind, CheckSettings, Command, Connection};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::kernel::rng::RngExt as _;
+use crate::world::kernel::rng::RngExt as _;
 
 /// Prefix of a generated check's notes. It is followed by the definition's number.
 const NOTES: &str = "definition ";

@@ -25,11 +25,11 @@ use lictor_core::time::{Duration, Instant};
 use super::REPORT;
 use super::spec::{Source, Spec};
 use crate::check::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::disk::Disk;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::event_log::name;
+use crate::world::kernel::disk::Disk;
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The number of power losses that are tried for each acknowledged status.
 const POWER_LOSSES: u64 = 4;

@@ -8,7 +8,7 @@ use lictor_core::api::txn::{Op, Verb};
 use lictor_core::api::{Request, Response, snapshot};
 use lictor_core::time::Instant;
 
-use crate::kernel::history::Outcome;
+use crate::world::kernel::history::Outcome;
 
 /// A write that replaces its keys with unknown contents at one moment between its start and its end.
 #[derive(Clone, Debug)]

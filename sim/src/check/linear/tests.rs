@@ -6,7 +6,7 @@ use lictor_core::api::kv::Entry;
 use lictor_core::api::{Read, ReadMeta, ReadOptions};
 
 use super::*;
-use crate::kernel::history::value_of;
+use crate::world::kernel::history::value_of;
 
 const KEY: Bytes = Bytes::from_static(b"k");
 

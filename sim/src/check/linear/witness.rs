@@ -13,8 +13,8 @@ use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
 use super::{Act, OUTSIDE, Observed, Search, Step, Stuck, Witness};
-use crate::event_log::name;
-use crate::kernel::history::{Op, OpId, describe, describe_outcome};
+use crate::world::event_log::name;
+use crate::world::kernel::history::{Op, OpId, describe, describe_outcome};
 
 /// Builds the evidence for a linearizability violation: a small set of operations on `key` that have no valid order.
 /// `stuck` is the operation that the search could not linearize.

@@ -9,8 +9,8 @@ use lictor_core::case::without_case;
 use crate::check::CheckOutcome;
 use crate::check::filters::rows::{Row, rows_of};
 use crate::check::window::Window;
-use crate::kernel::OpenCall;
 use crate::require;
+use crate::world::kernel::OpenCall;
 
 /// Returns a node as other datacenters see it.
 fn wan_node(node: &Node) -> Arc<Node> {

@@ -13,8 +13,8 @@ use lictor_model::State;
 
 use super::window::{Window, sees_everything, unwrapped};
 use super::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// The number of consecutive results in catalog order which shows that prepared queries do not shuffle them.
 const MAX_UNSHUFFLED: u32 = 40;

@@ -5,9 +5,9 @@ use lictor_core::id::Index;
 use lictor_core::raft::{Message, MessageKind, Raft};
 
 use crate::check::CheckOutcome;
-use crate::event_log::name;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
 
 /// The evidence for the commit index of one running agent.
 #[derive(Debug, Default)]

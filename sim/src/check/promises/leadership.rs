@@ -15,10 +15,10 @@ use lictor_core::raft::{Configuration, MessageKind, Raft};
 use lictor_core::time::Instant;
 
 use crate::check::CheckOutcome;
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::World;
 
 /// A moment on the simulator's clock and on the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

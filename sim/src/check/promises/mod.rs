@@ -26,7 +26,7 @@ use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
 
 use super::{CheckOutcome, Checker};
-use crate::kernel::{Answer, OpenCall, World};
+use crate::world::kernel::{Answer, OpenCall, World};
 use commits::Commits;
 use leadership::Leadership;
 use reads::Reads;

@@ -16,10 +16,10 @@ use lictor_core::time::Instant;
 
 use super::leadership::Leadership;
 use crate::check::CheckOutcome;
-use crate::event_log::name;
-use crate::kernel::World;
-use crate::kernel::remote::datacenter_at;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::World;
+use crate::world::kernel::remote::datacenter_at;
 
 /// The identity of a call on one agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

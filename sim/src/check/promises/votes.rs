@@ -12,10 +12,10 @@ use lictor_core::raft::{Message, MessageKind, Position, Raft};
 use lictor_core::time::Instant;
 
 use crate::check::CheckOutcome;
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::World;
 
 /// The identity of a request for a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

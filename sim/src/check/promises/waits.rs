@@ -8,10 +8,10 @@ use lictor_core::rpc::Forward;
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::CheckOutcome;
-use crate::event_log::name;
-use crate::event_log::text::span;
-use crate::kernel::World;
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::event_log::text::span;
+use crate::world::kernel::World;
 
 /// The allowance for the rounding of a wait time.
 const ROUNDING: Duration = Duration::from_millis(1);

@@ -16,9 +16,9 @@ use super::SERVICE_NAMES;
 use super::contents::Contents;
 use crate::check::health_checks::stored::restore;
 use crate::check::{CheckOutcome, Checker};
-use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::event_log::name;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// The checker of interrupted changes. It covers the services of the workload `registrar`.
 #[derive(Debug, Default)]

@@ -24,10 +24,10 @@ use lictor_model::{State, Step, agrees};
 
 use super::window::sees_everything;
 use super::{CheckOutcome, Checker};
-use crate::kernel::history::{Outcome, outcome_of_error, writer_of};
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
+use crate::world::kernel::history::{Outcome, outcome_of_error, writer_of};
+use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The size limit of one chunk of a restore.
 const MAX_CHUNK_BYTES: usize = 1 << 20;

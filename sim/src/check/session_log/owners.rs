@@ -8,8 +8,8 @@ use lictor_core::config::Config;
 use lictor_core::id::{PeerId, SessionId};
 
 use crate::check::CheckOutcome;
-use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::world::kernel::{Answer, OpenCall, World};
 
 /// The sessions that clients have asked to destroy, in any datacenter.
 #[derive(Debug, Default)]

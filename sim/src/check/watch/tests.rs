@@ -6,7 +6,7 @@ use lictor_core::api::{Read, ReadMeta, ReadOptions};
 use lictor_core::store::kv;
 
 use super::*;
-use crate::kernel::history::value_of;
+use crate::world::kernel::history::value_of;
 
 /// Returns a model in which `a` is written at indexes 1 and 3, and `b` at index 2.
 fn model() -> Model {

@@ -14,10 +14,10 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
 use super::{Election, TrialConfig};
-use crate::kernel::host::{address, peer, server_of};
-use crate::kernel::net::Net;
-use crate::kernel::rng::{RngExt as _, Stream, stream};
-use crate::plan::NetworkPlan;
+use crate::world::kernel::host::{address, peer, server_of};
+use crate::world::kernel::net::Net;
+use crate::world::kernel::plan::NetworkPlan;
+use crate::world::kernel::rng::{RngExt as _, Stream, stream};
 
 /// Size of the cluster, including the crashed leader.
 const SERVERS: usize = 5;

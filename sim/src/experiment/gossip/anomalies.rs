@@ -12,7 +12,7 @@ use lictor_core::time::{Duration, Instant};
 use super::network::{Network, ObservationKind};
 use crate::experiment::run_parallel;
 use crate::experiment::sample::Sample;
-use crate::kernel::rng::{Stream, stream};
+use crate::world::kernel::rng::{Stream, stream};
 
 /// Number of members, as in the paper.
 pub const MEMBERS: usize = 128;

@@ -18,7 +18,7 @@ use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use crate::kernel::rng::{RngExt as _, Stream, stream};
+use crate::world::kernel::rng::{RngExt as _, Stream, stream};
 
 /// Latency of a packet, in microseconds.
 const LATENCY_US: (u64, u64) = (500, 1_500);

@@ -7,7 +7,7 @@ use lictor_core::time::{Duration, Instant};
 use super::network::{Network, Observation, ObservationKind};
 use crate::experiment::run_parallel;
 use crate::experiment::sample::Sample;
-use crate::kernel::rng::{Stream, stream};
+use crate::world::kernel::rng::{Stream, stream};
 
 /// Time that a pool runs before the measurement.
 const WARM_UP: Duration = Duration::from_secs(3);

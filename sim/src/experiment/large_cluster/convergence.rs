@@ -10,8 +10,8 @@ use lictor_core::id::Index;
 use lictor_core::store::Store;
 
 use super::setup::{CHECK_ID, SERVICE_ID};
-use crate::kernel::World;
-use crate::kernel::host::host_at;
+use crate::world::kernel::World;
+use crate::world::kernel::host::host_at;
 
 /// The state that the cluster must reach in a phase.
 #[derive(Debug)]

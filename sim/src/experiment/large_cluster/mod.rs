@@ -12,8 +12,8 @@ mod setup;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::kernel::{CheckOutcome, World};
-use crate::violation::Violation;
+use crate::world::kernel::{CheckOutcome, World};
+use crate::world::violation::Violation;
 use convergence::Expected;
 use phase::Measurement;
 

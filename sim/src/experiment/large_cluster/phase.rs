@@ -3,8 +3,8 @@
 use lictor_core::time::{Duration, Instant};
 
 use super::convergence::{Distance, Expected, Observer};
-use crate::kernel::host::Traffic;
-use crate::kernel::{CheckOutcome, World};
+use crate::world::kernel::host::Traffic;
+use crate::world::kernel::{CheckOutcome, World};
 
 /// Number of observations in a second of simulated time.
 const POLLS_PER_SECOND: u32 = 10;

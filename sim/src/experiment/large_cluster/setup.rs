@@ -8,10 +8,10 @@ use lictor_core::io::{CheckResult, Input};
 use lictor_core::time::Duration;
 
 use super::Args;
-use crate::kernel::host::address;
-use crate::kernel::plan::{HostPlan, NetworkPlan, Plan};
-use crate::kernel::workload::{CheckRunEvent, Workload};
-use crate::kernel::{CheckOutcome, World};
+use crate::world::kernel::host::address;
+use crate::world::kernel::plan::{HostPlan, NetworkPlan, Plan};
+use crate::world::kernel::workload::{CheckRunEvent, Workload};
+use crate::world::kernel::{CheckOutcome, World};
 
 /// ID of the service on each agent.
 pub(super) const SERVICE_ID: &str = "app";
