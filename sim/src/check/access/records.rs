@@ -121,6 +121,12 @@ fn check_logged(world: &World, index: Index, change: &Change, stamp: acl::Stamp)
     Ok(())
 }
 
+/// Returns whether a time in nanoseconds is `exact`, truncated or rounded at a decimal place of its fraction.
+fn is_rounded_from(given: u128, exact: u128) -> bool {
+    let mut units = (1..=9).map(|digits| 10_u128.pow(digits));
+    units.any(|unit| given.is_multiple_of(unit) && exact < given + unit && given <= exact + unit / 2)
+}
+
 /// Returns whether `command` is what the log must contain for `request`.
 fn carries_out(command: &acl::Command, request: &Acl) -> bool {
     match (request, command) {
@@ -135,6 +141,13 @@ fn carries_out(command: &acl::Command, request: &Acl) -> bool {
             // The agent chooses the oldest syntax that preserves the meaning.
             if let (Change::SetPolicy(wanted), Change::SetPolicy(logged)) = (&mut wanted, &**change) {
                 wanted.rules.syntax = logged.rules.syntax;
+            }
+            // The leader restores the digits of an expiration time that a client has dropped.
+            if let (Change::UpdateToken(wanted), Change::UpdateToken(logged)) = (&mut wanted, &**change)
+                && let Some((given, exact)) = wanted.expires.zip(logged.expires)
+                && is_rounded_from(given.as_nanos(), exact.as_nanos())
+            {
+                wanted.expires = logged.expires;
             }
             wanted == **change
         }

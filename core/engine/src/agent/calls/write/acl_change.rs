@@ -23,8 +23,8 @@ const NAME_BYTES: usize = 256;
 
 /// Validates a change and returns it in normalized form for the log.
 ///
-/// A record may keep a name or an identity that it already has, so that every imported record stays editable. No other
-/// check depends on the store.
+/// A record may keep a name or an identity that it already has, so that every imported record stays editable. An
+/// update may repeat a token's expiration time at a lower precision. No other check depends on the store.
 pub(super) fn validated(
     change: &Change,
     store: &Store,
@@ -38,6 +38,12 @@ pub(super) fn validated(
             .and_then(|()| normalize(&mut token.grants, None, "token", token.local_to.is_some())),
         Change::UpdateToken(token) => {
             let stored = store.token_by_accessor(token.accessor).and_then(|stored| stored.details.as_deref());
+            // Applying the command requires the exact time, on servers of every release.
+            if let Some(exact) = stored.and_then(|stored| stored.expires)
+                && token.expires.is_some_and(|given| is_rounded_from(given, exact))
+            {
+                token.expires = Some(exact);
+            }
             normalize(&mut token.grants, stored.map(|stored| &stored.grants), "token", token.local_to.is_some())
         }
         Change::SetPolicy(policy) => check_policy_name(policy, store)
@@ -54,6 +60,18 @@ pub(super) fn validated(
         Change::CloneToken { .. } | Change::DeleteToken(_) | Change::DeletePolicy(_) | Change::DeleteRole(_) => Ok(()),
     };
     checked.map(|()| change).map_err(Error::Invalid)
+}
+
+/// Returns whether `given` is `exact`, truncated or rounded to a power of ten of at most one second. A client's date type
+/// does that to the time in a token that the client reads and writes back.
+fn is_rounded_from(given: Duration, exact: Duration) -> bool {
+    let given = given.as_nanos();
+    let exact = exact.as_nanos();
+    (1..=9).map(|digits| 10_u128.pow(digits)).any(|unit| {
+        let truncated = exact / unit * unit;
+        let nearest = (exact + unit / 2) / unit * unit;
+        given == truncated || given == nearest
+    })
 }
 
 fn check_new(token: &TokenSpec, time_of_day: Option<Duration>, limits: &Limits) -> Result<(), String> {
@@ -170,7 +188,7 @@ fn normalize(grants: &mut Grants, stored: Option<&Grants>, owner: &str, is_local
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::acl::Role;
+    use crate::api::acl::{Role, Token, TokenDetails};
     use crate::id::Index;
     use crate::state::store::Contents;
 
@@ -193,6 +211,27 @@ mod tests {
     fn token_may_live_for_years() {
         let token = TokenSpec { ttl: Some(Duration::from_secs(876_000 * 3600)), ..TokenSpec::default() };
         assert!(accepts(&Store::default(), &Change::CreateToken(token)));
+    }
+
+    #[test]
+    fn update_may_repeat_the_expiration_time_at_a_lower_precision() {
+        let accessor = Uuid::from_u128(FIRST_ID);
+        let exact = Duration::new(100, 123_456_789);
+        let details = Some(Box::new(TokenDetails { accessor, expires: Some(exact), ..TokenDetails::default() }));
+        let index = Index(1);
+        let token = Token { id: "t".to_owned(), details, create_index: index, modify_index: index, ..Token::default() };
+        let store = Contents { index, tokens: vec![token], ..Contents::default() }.into_store().unwrap();
+        let update = |time| Change::UpdateToken(TokenSpec { accessor, expires: Some(time), ..TokenSpec::default() });
+        let logged = |time| validated(&update(time), &store, None, &Limits::default()).unwrap();
+
+        for nanos in [123_456_789, 123_456_700, 123_456_800, 123_456_000, 123_457_000, 123_000_000, 0] {
+            assert_eq!(logged(Duration::new(100, nanos)), update(exact), "{nanos}");
+        }
+        // The store refuses these changes.
+        for (seconds, nanos) in [(100, 123_456_788), (100, 122_000_000), (100, 124_000_000), (99, 0), (101, 0)] {
+            let changed = Duration::new(seconds, nanos);
+            assert_eq!(logged(changed), update(changed));
+        }
     }
 
     #[test]
