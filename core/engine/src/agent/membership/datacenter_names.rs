@@ -146,35 +146,89 @@ impl Binding {
     }
 }
 
+/// What this server knows about the name of another datacenter.
+#[derive(Debug, Default)]
+struct NameRecord {
+    binding: Option<Binding>,
+    /// Whether the name was restored from disk, and its datacenter has not been seen since.
+    is_unmet: bool,
+    /// Whether this server has made the binding on its own, before it knew its datacenter's ID. It may have lost its
+    /// disk, so the other servers in the LAN pool override such a binding.
+    is_tentative: bool,
+    /// Whether the name would be unbound, except that another server in the LAN pool advertises the binding. This server
+    /// does not advertise it, or two servers would keep each other's bindings forever.
+    is_copied: bool,
+    /// The owner's ID, which this server advertises while the name is contested.
+    advertised: Option<Uuid>,
+    /// The last reported list of the servers that claim the unbound name with different IDs.
+    reported_conflict: Option<String>,
+}
+
+impl NameRecord {
+    /// Updates the servers of the binding. Removes the binding if it is overruled, or if none of its servers can return.
+    fn review_binding(&mut self, name: &str, pools: &Pools<'_>, counts_missing: bool) {
+        self.is_copied = false;
+        let Some(binding) = &mut self.binding else { return };
+        for claimant in pools.claimants_of(name) {
+            if binding.admits(claimant) {
+                binding.note(claimant);
+                self.is_unmet = false;
+            }
+        }
+
+        let is_overruled = self.is_tentative && bound_by_neighbours(pools.lan, name).is_some_and(|id| id != binding.id);
+        if is_overruled || binding.is_free(name, &pools.live, counts_missing || !self.is_unmet) {
+            self.binding = None;
+            self.is_tentative = false;
+        }
+    }
+
+    /// Binds an unbound name if an ID qualifies. Returns whether the name is bound.
+    fn try_bind(&mut self, name: &str, pools: &Pools<'_>) -> bool {
+        let told = bound_by_neighbours(pools.lan, name);
+        let Some(binding) = Binding::of(pools.claimants_of(name), told) else { return false };
+        self.is_tentative = told.is_none() && pools.own_id.is_none();
+        self.is_copied = binding.is_free(name, &pools.live, true);
+        self.binding = Some(binding);
+        true
+    }
+
+    const fn is_empty(&self) -> bool {
+        self.binding.is_none() && !self.is_unmet && self.reported_conflict.is_none()
+    }
+}
+
+/// The state of both gossip pools during an update.
+struct Pools<'m> {
+    /// The servers that claim each name, apart from this datacenter's name.
+    claimants: BTreeMap<&'m str, Vec<Claimant<'m>>>,
+    live: LiveServers<'m>,
+    lan: &'m Gossip,
+    /// This datacenter's ID.
+    own_id: Option<Uuid>,
+}
+
+impl<'m> Pools<'m> {
+    fn claimants_of(&self, name: &str) -> &[Claimant<'m>] {
+        self.claimants.get(name).map_or(&[], Vec::as_slice)
+    }
+}
+
 /// The bindings of datacenter names to IDs, and the known outsiders. An *outsider* is a server that claims to be in a
 /// datacenter to which it does not belong.
 #[derive(Debug, Default)]
 pub(super) struct DatacenterNames {
-    bound: Bindings,
-    /// The bindings that were last written.
+    records: BTreeMap<String, NameRecord>,
+    /// The content of the last write to the state file.
     written: Bindings,
     is_durable: bool,
     /// The number of writes that the disk has not completed.
     pending_writes: usize,
-    /// The datacenters that this server knows only from disk, by name. It has not seen them since it restarted.
-    unmet: BTreeSet<String>,
     started: Instant,
-    /// The names of the outsiders. An outsider is a pool member that wrongly claims to be in a datacenter.
+    /// The names of the outsiders.
     outsiders: BTreeSet<Name>,
     /// The outsiders that have been reported.
     reported: BTreeMap<Name, PeerId>,
-    /// The contested datacenter names, each with the ID of the datacenter that owns the name. A name is contested if a
-    /// server from outside that datacenter also claims it.
-    taken: BTreeMap<String, Uuid>,
-    /// The names that would be unbound, except that another server in the LAN pool advertises their binding. This server
-    /// does not advertise them, or two servers would keep each other's bindings forever.
-    copied: BTreeSet<String>,
-    /// The names that this server has bound on its own, before it knew its datacenter's ID. It may have lost its disk, so the
-    /// bindings of the other servers in the LAN pool override these.
-    tentative: BTreeSet<String>,
-    /// The datacenter names that are not bound to an ID yet, and that servers claim with different IDs. Each name maps
-    /// to the last reported list of those servers, so that the same conflict is not reported twice.
-    undecided: BTreeMap<String, String>,
 }
 
 impl DatacenterNames {
@@ -187,9 +241,12 @@ impl DatacenterNames {
         let file = format!("{FOLDER}{FILE}");
         match files.get(&file).map(|bytes| state_file::open::<Bindings>(bytes)) {
             None => {}
-            Some(Ok(bound)) => {
-                self.unmet = bound.keys().cloned().collect();
-                (self.bound, self.written) = (bound.clone(), bound);
+            Some(Ok(bindings)) => {
+                for (name, binding) in &bindings {
+                    let record = NameRecord { binding: Some(binding.clone()), is_unmet: true, ..NameRecord::default() };
+                    self.records.insert(name.clone(), record);
+                }
+                self.written = bindings;
             }
             Some(Err(reason)) => {
                 Pool::Wan.notify(cx, PoolEvent::Unreadable { file, reason: reason.to_string() });
@@ -205,7 +262,8 @@ impl DatacenterNames {
 
     /// Returns the previously known datacenters that have not been seen since the restart.
     pub(super) fn unmet(&self) -> impl Iterator<Item = &str> {
-        self.unmet.iter().filter(|name| self.bound.contains_key(*name)).map(String::as_str)
+        let unmet = self.records.iter().filter(|(_, record)| record.is_unmet && record.binding.is_some());
+        unmet.map(|(name, _)| name.as_str())
     }
 
     /// Returns whether any previously known datacenter has not been seen since the restart.
@@ -227,7 +285,11 @@ impl DatacenterNames {
     /// Returns the contested datacenter names, each with the ID of the datacenter that owns the name. A name is
     /// contested if a server from a different datacenter also claims it.
     pub(super) fn taken(&self) -> impl Iterator<Item = (&str, Uuid)> {
-        self.taken.iter().map(|(name, id)| (name.as_str(), *id))
+        self.records.iter().filter_map(|(name, record)| Some((name.as_str(), record.advertised?)))
+    }
+
+    fn bindings(&self) -> impl Iterator<Item = (&String, &Binding)> {
+        self.records.iter().filter_map(|(name, record)| Some((name, record.binding.as_ref()?)))
     }
 
     /// Returns the `(datacenter name, datacenter ID)` pairs that have been durably written to disk.
@@ -261,13 +323,13 @@ impl DatacenterNames {
         // A renamed server appears under two names. Sort the live member last so that it wins.
         by_name.values_mut().for_each(|claimants| claimants.sort_by_key(|claimant| claimant.status.is_live()));
         let ours = by_name.remove(cx.config.datacenter.as_str()).unwrap_or_default();
-        self.bind(cx.now, &by_name, &live, (lan, own));
+        let pools = Pools { claimants: by_name, live, lan, own_id: own };
+        self.bind(cx.now, &pools);
+
         let mut outsiders: Vec<(&Claimant<'_>, Option<Uuid>)> = Vec::new();
-        for (name, claimants) in &by_name {
-            if let Some(binding) = self.bound.get(*name) {
-                let others = claimants.iter().filter(|claimant| !binding.admits(claimant));
-                outsiders.extend(others.map(|other| (other, Some(binding.id))));
-            }
+        for (name, binding) in self.bindings() {
+            let others = pools.claimants_of(name).iter().filter(|claimant| !binding.admits(claimant));
+            outsiders.extend(others.map(|other| (other, Some(binding.id))));
         }
         let neighbours: BTreeSet<PeerId> =
             ServerInfo::all(lan, &cx.config.datacenter).map(|server| server.id).collect();
@@ -276,8 +338,10 @@ impl DatacenterNames {
             !neighbours.contains(&claimant.id) && !shows_ours
         };
         outsiders.extend(ours.iter().filter(is_other).map(|other| (other, None)));
+
         let is_changed = self.report(cx, &outsiders, own);
-        self.report_undecided(cx, &by_name);
+        self.report_undecided(cx, &pools);
+        self.records.retain(|_, record| !record.is_empty());
         self.persist(cx);
         let names = outsiders.iter().map(|(other, _)| other.member.name.clone()).collect();
         std::mem::replace(&mut self.outsiders, names) != self.outsiders || is_changed
@@ -285,41 +349,19 @@ impl DatacenterNames {
 
     /// Updates which datacenter owns each name. Assigns each newly seen name to a datacenter that claims it, and frees
     /// a name once its owner's servers are permanently gone.
-    fn bind(
-        &mut self,
-        now: Instant,
-        by_name: &BTreeMap<&str, Vec<Claimant<'_>>>,
-        live: &LiveServers<'_>,
-        (lan, own): (&Gossip, Option<Uuid>),
-    ) {
+    fn bind(&mut self, now: Instant, pools: &Pools<'_>) {
+        for name in pools.claimants.keys() {
+            self.records.entry((*name).to_owned()).or_default();
+        }
         let counts_missing = now >= self.started + MISSING_AFTER;
-        self.bound.retain(|name, binding| {
-            for claimant in by_name.get(name.as_str()).into_iter().flatten() {
-                if binding.admits(claimant) {
-                    binding.note(claimant);
-                    self.unmet.remove(name);
-                }
-            }
-            let is_overruled =
-                self.tentative.contains(name) && bound_by_neighbours(lan, name).is_some_and(|id| id != binding.id);
-            !is_overruled && !binding.is_free(name, live, counts_missing || !self.unmet.contains(name))
-        });
-        self.tentative.retain(|name| self.bound.contains_key(name));
+        for (name, record) in &mut self.records {
+            record.review_binding(name, pools, counts_missing);
+        }
 
-        self.copied.clear();
-        for (name, claimants) in by_name {
-            if !self.bound.contains_key(*name)
-                && self.bound.len() < MAX_NAMES
-                && let told = bound_by_neighbours(lan, name)
-                && let Some(binding) = Binding::of(claimants, told)
-            {
-                if told.is_none() && own.is_none() {
-                    self.tentative.insert((*name).to_owned());
-                }
-                if binding.is_free(name, live, true) {
-                    self.copied.insert((*name).to_owned());
-                }
-                self.bound.insert((*name).to_owned(), binding);
+        let mut bound = self.bindings().count();
+        for (name, record) in self.records.iter_mut().filter(|(_, record)| record.binding.is_none()) {
+            if bound < MAX_NAMES && record.try_bind(name, pools) {
+                bound += 1;
             }
         }
     }
@@ -330,7 +372,8 @@ impl DatacenterNames {
     /// Each item of `outsiders` includes the ID of the datacenter that really owns the name. The ID is `None` if the
     /// owner is the local datacenter.
     fn report(&mut self, cx: &mut Context, outsiders: &[(&Claimant<'_>, Option<Uuid>)], own: Option<Uuid>) -> bool {
-        let (mut reported, mut taken) = (BTreeMap::new(), BTreeMap::new());
+        let mut reported = BTreeMap::new();
+        let mut contested = BTreeMap::new();
         for (Claimant { member, id, status, datacenter_id, .. }, bound) in outsiders {
             let is_known = self.reported.get(&member.name) == Some(id);
             // Report the outsider immediately only if there are two IDs to compare. This datacenter may have no ID yet,
@@ -341,8 +384,8 @@ impl DatacenterNames {
                 reported.insert(member.name.clone(), *id);
             }
             let datacenter = claimed_datacenter(member).unwrap_or_default().to_owned();
-            if let Some(bound) = bound.filter(|_| is_certain && !self.copied.contains(&datacenter)) {
-                taken.insert(datacenter.clone(), bound);
+            if let Some(bound) = bound.filter(|_| is_certain) {
+                contested.insert(datacenter.clone(), bound);
             }
             if is_certain && !is_known {
                 let (name, address) = (member.name.to_string(), member.address);
@@ -356,42 +399,37 @@ impl DatacenterNames {
             }
         }
         self.reported = reported;
-        std::mem::replace(&mut self.taken, taken) != self.taken
+
+        let mut is_changed = false;
+        for (name, record) in &mut self.records {
+            let advertised = contested.get(name).copied().filter(|_| !record.is_copied);
+            is_changed |= record.advertised != advertised;
+            record.advertised = advertised;
+        }
+        is_changed
     }
 
     /// Reports each datacenter name that cannot be bound to an ID yet, because the servers that claim the name disagree
     /// on the ID.
-    fn report_undecided(&mut self, cx: &mut Context, by_name: &BTreeMap<&str, Vec<Claimant<'_>>>) {
-        let mut undecided = BTreeMap::new();
-        for (name, claimants) in by_name.iter().filter(|(name, _)| !self.bound.contains_key(**name)) {
-            let live = || claimants.iter().filter(|claimant| claimant.status.is_live());
-            let ids: BTreeSet<Uuid> = live().filter_map(|claimant| claimant.datacenter_id).collect();
-            let is_late = |claimant: &Claimant<'_>| {
-                claimant.datacenter_id.is_none() && claimant.member.age(cx.now) >= REPORT_AFTER
+    fn report_undecided(&mut self, cx: &mut Context, pools: &Pools<'_>) {
+        for (name, record) in &mut self.records {
+            let conflict = match record.binding {
+                Some(_) => None,
+                None => describe_conflict(cx.now, pools.claimants_of(name)),
             };
-            if ids.len() > 1 || ids.len() == 1 && live().any(is_late) {
-                let described = live().map(|claimant| match claimant.datacenter_id {
-                    Some(id) => format!("{} ({id})", claimant.member.name),
-                    None => format!("{} (none)", claimant.member.name),
-                });
-                undecided.insert((*name).to_owned(), described.collect::<Vec<_>>().join(", "));
+            if let Some(servers) = conflict.clone().filter(|_| conflict != record.reported_conflict) {
+                Pool::Wan.notify(cx, PoolEvent::NameUndecided { datacenter: name.clone(), servers });
             }
+            record.reported_conflict = conflict;
         }
-        for (datacenter, servers) in
-            undecided.iter().filter(|(name, servers)| self.undecided.get(*name) != Some(servers))
-        {
-            let (datacenter, servers) = (datacenter.clone(), servers.clone());
-            Pool::Wan.notify(cx, PoolEvent::NameUndecided { datacenter, servers });
-        }
-        self.undecided = undecided;
     }
 
     fn persist(&mut self, cx: &mut Context) {
-        if self.bound != self.written {
+        if self.bindings().ne(&self.written) {
             self.is_durable = false;
             self.pending_writes += 1;
-            self.written.clone_from(&self.bound);
-            cx.write_state(FILE, &self.bound, WhenDurable::DatacenterNames);
+            self.written = self.bindings().map(|(name, binding)| (name.clone(), binding.clone())).collect();
+            cx.write_state(FILE, &self.written, WhenDurable::DatacenterNames);
         }
     }
 
@@ -408,6 +446,21 @@ impl DatacenterNames {
             self.written.clear();
         }
     }
+}
+
+/// Lists the live claimants of a name with their IDs, if they disagree.
+fn describe_conflict(now: Instant, claimants: &[Claimant<'_>]) -> Option<String> {
+    let live = || claimants.iter().filter(|claimant| claimant.status.is_live());
+    let ids: BTreeSet<Uuid> = live().filter_map(|claimant| claimant.datacenter_id).collect();
+    let is_late =
+        |claimant: &Claimant<'_>| claimant.datacenter_id.is_none() && claimant.member.age(now) >= REPORT_AFTER;
+    let disagree = ids.len() > 1 || ids.len() == 1 && live().any(is_late);
+
+    let described = live().map(|claimant| match claimant.datacenter_id {
+        Some(id) => format!("{} ({id})", claimant.member.name),
+        None => format!("{} (none)", claimant.member.name),
+    });
+    disagree.then(|| described.collect::<Vec<_>>().join(", "))
 }
 
 /// Returns the name of the LAN gossip tag that holds the accepted ID of the datacenter `name`. Servers share the ID
@@ -495,9 +548,9 @@ mod tests {
         }
 
         fn restart(&mut self) {
-            let bound = self.names.bound.clone();
-            self.names = DatacenterNames { bound: bound.clone(), ..DatacenterNames::new(self.cx.now) };
-            self.names.unmet = bound.keys().cloned().collect();
+            let files = [(format!("{FOLDER}{FILE}"), state_file::seal(&self.names.written).into())].into();
+            self.names = DatacenterNames::new(self.cx.now);
+            self.names.restore(&mut self.cx, &files);
         }
     }
 
@@ -531,8 +584,8 @@ mod tests {
     fn binding_is_durable_only_after_the_last_pending_write() {
         let mut observer = Observer::new();
         observer.observe(0, &[server(1, 7, Alive)]);
-        let binding = observer.names.bound["dc1"].clone();
-        observer.names.bound.insert("dc2".to_owned(), binding);
+        let binding = observer.names.records["dc1"].binding.clone();
+        observer.names.records.insert("dc2".to_owned(), NameRecord { binding, ..NameRecord::default() });
         observer.names.persist(&mut observer.cx);
 
         observer.names.handle_written(JobOutcome::Done);
