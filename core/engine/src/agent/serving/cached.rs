@@ -31,6 +31,7 @@ impl Agent {
         };
         let token = stored.as_deref().unwrap_or_else(|| caller_token(config, call));
         self.authority_of(token).or_else(|| {
+            // The fallback is meant for an outage, in which no server can resolve the token either.
             let may_extend = config.acl.when_down == DownPolicy::ExtendCache
                 && matches!(&call.request, Request::Cached(cached) if cached.is_fallback_due());
             let known = self.calls.tokens.latest(token).filter(|_| may_extend)?.ok()?;
@@ -53,6 +54,7 @@ impl Agent {
         let Some(Request::Cached(cached)) = self.calls.current_mut(ticket).map(|open| &mut open.call.request) else {
             return false;
         };
+        // A delay of zero marks the fallback as due, so the call's next deadline is an ordinary one.
         cached.fallback_after.as_mut().is_some_and(|delay| !std::mem::take(delay).is_zero())
     }
 
@@ -60,7 +62,7 @@ impl Agent {
     /// then process it again as an uncached request.
     pub(super) fn serve_cached(&mut self, ticket: Ticket, authority: Result<Authority, Error>) -> bool {
         let Some(open) = self.calls.current(ticket) else { return false };
-        let Request::Cached(request) = &open.call.request else { return false };
+        let Request::Cached(request) = &open.call.request else { unreachable!("`next_step` has matched the request") };
         let wait = request.request.read_options().and_then(|read| read.wait);
         let token = caller_token(&self.cx.config, &open.call).to_owned();
         let may_block = open.block_until.is_none_or(|until| self.cx.now < until);

@@ -43,6 +43,7 @@ impl Agent {
         }
 
         let batch = self.read_changes(ticket, authority, (until, meta), has_turn);
+        // A read that needs a background task keeps its place in the queue.
         if !self.calls.awaits_task(ticket) {
             self.settle_changes(ticket, batch, index, meta, Some(authority));
         }

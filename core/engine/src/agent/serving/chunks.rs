@@ -108,6 +108,7 @@ impl Agent {
         };
 
         lictor_base::reached!("a reply arrives in chunks");
+        // The cancellation lets the server free its copy of the reply.
         self.abandon(from, ticket);
         let is_long = chunk.count >= OFFLOADED_CHUNKS && self.cx.config.limits.offload_rows.is_some();
         let task = BackgroundTask::decode(ticket, chunk.transfer, bytes);
@@ -158,6 +159,7 @@ impl Agent {
                 self.start_uploads();
             }
             Outcome::Decoded { ticket, transfer, reply } => {
+                // The call may have ended, or may have been sent again, while the task ran.
                 let download =
                     self.calls.get_mut(ticket).and_then(|it| it.download.take_if(|it| it.transfer == transfer));
                 match (download, self.calls.forwarded(ticket), reply) {

@@ -24,6 +24,9 @@ impl Agent {
 
     /// Answers a call from a copy, or lets it wait. Returns `true` if the caller must forward the call instead.
     pub(super) fn serve_from_copy(&mut self, ticket: Ticket) -> bool {
+        assert!(!self.cx.config.server, "a server reads from its store, and keeps no copies");
+
+        // A key gets a copy only with its second watcher, because a copy saves nothing for a single one.
         let until = self.block_until(ticket);
         let new_query = self.calls.get(ticket).filter(|_| until.is_some() && !self.copies.has_call(ticket));
         let digest = new_query.and_then(|open| copies::key_digest(&self.cx, &open.call));
@@ -45,6 +48,7 @@ impl Agent {
                     open.call.request.read_options_mut().into_iter().for_each(|read| read.index = Index(0));
                     open.block_until = None;
                 }
+                // Otherwise the restarted call would come back here.
                 open.skips_copy = true;
                 if let Some(digest) = digest {
                     self.calls.add_key_watch(digest, ticket);

@@ -53,6 +53,9 @@ impl Agent {
     /// Starts an attempt to forward a call. The attempt times out at `give_up`.
     pub(super) fn forward_until(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>, give_up: Instant) {
         let Some(open) = self.calls.get(ticket) else { return };
+        // Agents with outdated member lists could otherwise pass a call around in a circle.
+        assert!(self.cx.config.server || !open.caller.is_agent(), "a client agent never relays a call");
+
         let sent = self.cx.now;
         // A settlement does not extend the time that the caller waits.
         let give_up = open.settle_until.filter(|_| open.is_settling()).unwrap_or(give_up);
@@ -76,8 +79,9 @@ impl Agent {
     /// Sends a forwarded call to the server chosen for its current attempt.
     pub(super) fn send_forward(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
-        let Stage::Forwarded(attempt) = &mut open.stage else { return };
+        let Stage::Forwarded(attempt) = &mut open.stage else { unreachable!("only a forwarded call is sent") };
         attempt.sent = self.cx.now;
+        // The server may evaluate the call again, and the chunks of two replies must not mix.
         open.download = None;
         let to = attempt.to;
         let supported = self.cx.reads(to);
@@ -86,6 +90,7 @@ impl Agent {
         let (author, request) = (open.author.as_deref(), &open.call.request);
         let origin = signal_of_author(author, open.caller, request, self.raft.leader() == Some(to));
 
+        // The server gets only the remaining wait time, so that a resend does not prolong a blocking query.
         let mut call = open.call.clone();
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
             read.wait = Some(until.since(self.cx.now));
@@ -202,6 +207,7 @@ impl Agent {
 
     /// Holds a call on a client agent until the agent knows a server to forward it to.
     pub(super) fn await_server(&mut self, ticket: Ticket) {
+        assert!(!self.cx.config.server, "a server learns of its leader through raft, not through the router");
         self.ask_for_leader();
         if self.membership.router.is_empty() {
             // No retry timer is needed. Only gossip can discover a server, and the call is woken when that happens.
@@ -230,13 +236,16 @@ impl Agent {
 
     /// Closes a forwarded call and tells the forwarding agent to look for the leader elsewhere.
     pub(super) fn refuse(&mut self, ticket: Ticket) {
-        if let Some(OpenCall { caller, asked_in, .. }) = self.calls.close(ticket).map(|open| *open)
-            && let Caller::Peer { peer, address, origin, id, .. } = caller
-        {
-            let term = asked_in.unwrap_or(ANY_SERVER);
-            let outcome = ForwardOutcome::NotLeader { term, leader: self.known_leader() };
-            self.cx.send_to(peer, address, Body::ForwardReply { id, origin, outcome });
-        }
+        let Some(open) = self.calls.close(ticket) else { return };
+        // Any other caller would never get a reply.
+        let Caller::Peer { peer, address, origin, id, .. } = open.caller else {
+            unreachable!("only another agent's call is refused");
+        };
+
+        // The term tells the sender which of its attempts is refused.
+        let term = open.asked_in.unwrap_or(ANY_SERVER);
+        let outcome = ForwardOutcome::NotLeader { term, leader: self.known_leader() };
+        self.cx.send_to(peer, address, Body::ForwardReply { id, origin, outcome });
     }
 
     /// Closes a call whose caller has disconnected.

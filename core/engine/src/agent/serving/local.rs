@@ -24,6 +24,7 @@ impl Agent {
     /// Serves an authorized request about this agent.
     pub(super) fn serve_local(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.current_mut(ticket) else { return };
+        // The reply may come much later, and must still be filtered by these permissions.
         open.authority = Some(authority.clone());
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
         let opened = open.opened;

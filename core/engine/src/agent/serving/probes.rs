@@ -105,12 +105,15 @@ impl Agent {
     /// Answers the probes of this batch. Call this after sending the replies, or the answered calls would seem lost.
     pub(in crate::agent) fn answer_probes(&mut self) {
         while let Some((last, probe)) = self.calls.probes.pop() {
-            let Caller::Peer { peer, address, origin, remote, knows, .. } = last else { continue };
+            let Caller::Peer { peer, address, origin, remote, knows, .. } = last else {
+                unreachable!("only another agent sends probes");
+            };
             let covered = Caller::Peer { peer, address, origin, id: CallId(0), remote, knows }..=last;
             self.report_waiting_replies(covered.clone());
             let uploads = self.calls.uploads.renew(self.cx.now, covered.clone());
             let mut open: Vec<CallId> = self.calls.callers(covered).filter_map(Caller::forwarded_id).collect();
             open.extend(uploads.iter().map(|(id, _)| *id));
+            // The prober searches the list with a binary search, and needs it only if the digests differ.
             open.sort_unstable();
             let report = Report {
                 probe,
@@ -123,6 +126,7 @@ impl Agent {
 
     /// Handles a server's answer to a leader query, and repairs any losses that its report shows.
     pub(in crate::agent) fn handle_report(&mut self, server: PeerId, report: Option<&Report>) {
+        // Tickets start again after a restart, so a report for an earlier run names other calls.
         let report = report.filter(|report| report.probe.run_id == self.calls.run_id);
         let Some(link) = self.calls.links.get_mut(server) else { return };
         let Some(Report { probe, open, sending }) = report else { return };
@@ -133,12 +137,15 @@ impl Agent {
         for id in sending {
             self.pull_lost_chunks(server, Ticket(id.0), before);
         }
+
         let Some(open) = open else { return };
+        // The server has missed the cancellations of the calls that this agent does not wait for.
         for ticket in open.iter().map(|id| Ticket(id.0)) {
             if self.calls.forwarded(ticket).is_none_or(|(_, attempt)| attempt.to != server) {
                 self.abandon(server, ticket);
             }
         }
+
         let is_missing = |ticket: &Ticket| ticket.0 <= probe.up_to.0 && open.binary_search(&CallId(ticket.0)).is_err();
         for ticket in self.calls.links.calls(server).filter(is_missing).collect::<Vec<_>>() {
             let Some((open, attempt)) = self.calls.forwarded(ticket) else { continue };

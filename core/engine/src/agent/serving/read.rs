@@ -25,6 +25,8 @@ use crate::time::Instant;
 impl Agent {
     /// Serves a read-only request that has passed authorization. The call either gets an answer now or starts to wait.
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
+        // A client agent's store is empty, so its answer would report that nothing exists.
+        assert!(self.cx.config.server, "only a server reads from its store");
         let Some(OpenCall { call, caller, refinement, .. }) = self.calls.current(ticket) else { return };
 
         let asks_for_load = refinement.as_ref().is_some_and(|refinement| refinement.load.is_some());
@@ -183,9 +185,10 @@ impl Agent {
         }
     }
 
-    /// Answers a read that concerns the cluster as a whole. Call this only after all committed entries have been
-    /// applied.
+    /// Answers a read that concerns the cluster as a whole.
     fn answer_from_view(&mut self, ticket: Ticket) {
+        // The answer combines the store with raft's configuration, so both must belong to the same index.
+        assert!(self.store.index() >= self.raft.log().commit(), "`next_step` waits for all committed entries");
         let Some(open) = self.calls.current(ticket) else { return };
         let reply = match (&open.call.request, &open.caller) {
             (Request::Snapshot(snapshot::Request::Read { id, number, .. }), caller) => {

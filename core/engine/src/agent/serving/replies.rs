@@ -19,7 +19,7 @@ use crate::rare::Choice;
 impl Agent {
     /// Sends the reply to a forwarded call, and returns its estimated size.
     pub(in crate::agent) fn send_reply(&mut self, to: Caller, reply: Reply, notes: Notes) -> usize {
-        let Caller::Peer { knows, .. } = to else { return 0 };
+        let Caller::Peer { knows, .. } = to else { unreachable!("only another agent gets its reply in a message") };
         let (reply, size) = resend::fit(reply, knows);
         let is_rare = size > 0 && self.cx.chooses_rarely(&mut self.rng, Choice::ChunkReply);
         let is_long = reply.as_ref().is_ok_and(Response::is_long);
@@ -96,6 +96,7 @@ impl Agent {
 
     fn send_chunks(&mut self, to: Caller, chunks: Vec<(Chunk, Notes)>) {
         for (chunk, notes) in chunks {
+            // The chunk travels in the header, so the body is only a placeholder.
             self.transmit_reply(to, Err(Error::NoAnswer), notes, Some(&Signal::Chunk(chunk)));
         }
     }

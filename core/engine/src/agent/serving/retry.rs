@@ -27,6 +27,7 @@ impl Agent {
         mut outcome: ForwardOutcome,
         verdict: Option<Verdict>,
     ) {
+        // An answer can arrive twice, or after its call has ended or moved to another server.
         let ticket = Ticket(id.0);
         let is_expected = self.calls.forwarded(ticket).is_some_and(|(_, attempt)| attempt.to == from);
         let is_outdated = match &mut outcome {
@@ -36,8 +37,10 @@ impl Agent {
         let Some((open, attempt)) = self.calls.forwarded(ticket).filter(|_| is_expected && !is_outdated) else {
             return self.discard_answer(outcome);
         };
+
         let has_state = self.cx.config.server && self.remote_datacenter(&open.call).is_none();
         match outcome {
+            // The leader answers a request for a snapshot with its index, and this server then uses its own store.
             ForwardOutcome::Reply(Ok(Response::CaughtUpAt(index))) if has_state => {
                 self.calls.enter(ticket, Stage::CatchingUp(index), Some(self.leader_deadline()));
                 if index <= self.store.index() {
@@ -142,12 +145,14 @@ impl Agent {
     fn handle_refusal(&mut self, ticket: Ticket, Attempt { to, term, .. }: Attempt, leader: Option<LeaderInfo>) {
         self.exclude_blocking_time(ticket);
         if self.cx.config.server && term.is_none() {
+            // The pause prevents a busy loop if every server refuses.
             let datacenter = self.calls.get(ticket).and_then(|open| open.call.datacenter.as_deref());
             if let Some(router) = self.membership.router_for(&self.cx.config, datacenter) {
                 router.deprioritize(to);
             }
             self.hold(ticket);
         } else if self.cx.config.server {
+            // While raft still names the same leader, an immediate retry would be refused again.
             self.hold(ticket);
             if self.raft.leader() != Some(to) {
                 self.advance(ticket);
@@ -211,12 +216,15 @@ impl Agent {
             }
             return self.ask_for_leader();
         }
+
+        // An inquiry only asks for the server's run ID, so even a write has not taken effect yet.
         let may_repeat = attempt.is_inquiry || open.call.request.is_idempotent();
         let silent_after = open.leader_deadline.max(router.last_heard() + config.limits.leader_wait);
         if may_repeat && config.server && now >= silent_after {
             let datacenter = remote.unwrap_or_default().to_owned();
             return self.fail_forwarded(ticket, to, Error::DatacenterUnreachable(datacenter));
         }
+
         router.deprioritize(to);
         let has_id = open.write.is_some();
         // If this agent's own link is congested, moving the call would only add another reply to the queue.

@@ -24,7 +24,9 @@ impl Agent {
         // Servers treat a repeated call ID as a duplicate, so each attempt needs a new ticket.
         let ticket = self.calls.renumber(ticket);
         let Some(open) = self.calls.current_mut(ticket) else { return };
-        let Some(write) = &mut open.write else { return };
+        let write = open.write.as_mut().expect("only a write with an ID has its reply withheld");
+        // If a relaying server also made new attempts, the write could take effect under two IDs.
+        assert!(write.is_own(), "only the agent that has assigned an ID settles the write");
 
         let now = self.cx.now;
         let give_up = open.settle_until.unwrap_or(now);

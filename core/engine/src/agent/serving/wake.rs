@@ -167,6 +167,7 @@ impl Agent {
         let woken = self.copies.handle_reply(&self.cx, id, reply);
         let are_many = woken.calls.len() > MAX_WOKEN_PER_BATCH;
         for ticket in woken.calls {
+            // Large or numerous replies are spread over several batches, so that they are not in memory together.
             if woken.are_long {
                 self.calls.queue(ticket);
             } else if are_many {

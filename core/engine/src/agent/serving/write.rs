@@ -27,6 +27,13 @@ use crate::status::Shortage;
 impl Agent {
     /// Serves an authorized write on the leader.
     pub(super) fn serve_write(&mut self, ticket: Ticket, authority: &Authority) {
+        // Validation uses the unapplied end of the log and the lock delays. Only the leader's are authoritative.
+        assert!(self.raft.is_leader(), "only the leader serves writes");
+        debug_assert!(
+            !self.cx.config.acl.is_on() || self.raft.term_start_index() <= Some(self.store.index()),
+            "a write was authorized with tokens that an earlier leader may have deleted"
+        );
+
         let Some(open) = self.calls.current(ticket) else { return };
         match &open.call.request {
             _ if open.is_report => self.propose_report(ticket, &open.call.clone(), authority),
@@ -107,7 +114,9 @@ impl Agent {
     /// makes the call wait for them.
     fn serve_auth(&mut self, ticket: Ticket) {
         let Some(OpenCall { call, opened, .. }) = self.calls.current(ticket) else { return };
-        let Request::Acl(acl::Request::Auth(change)) = &call.request else { return };
+        let Request::Acl(acl::Request::Auth(change)) = &call.request else {
+            unreachable!("`serve_write` has matched the request")
+        };
 
         let stamp = Stamp::new(self.rng.uuid(), self.cx.config.time_of_day(self.cx.now));
         match self.logins.prepare(&mut self.cx, &self.store, (change, *opened), stamp) {
