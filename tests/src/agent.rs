@@ -111,6 +111,22 @@ impl Agent {
         Self::start(&["-dev"])
     }
 
+    /// Starts an agent in development mode, and waits until it is the leader.
+    #[must_use]
+    pub fn dev_with_leader() -> Self {
+        let agent = Self::dev();
+        agent.wait_for_leader();
+        agent
+    }
+
+    /// Starts an agent in development mode, and waits until it is [in the catalog](Self::wait_for_catalog).
+    #[must_use]
+    pub fn dev_in_catalog() -> Self {
+        let agent = Self::dev();
+        agent.wait_for_catalog("");
+        agent
+    }
+
     /// Starts a single-server cluster that stores its data in `directory`.
     #[must_use]
     pub fn on(directory: &Path) -> Self {
@@ -168,6 +184,29 @@ impl Agent {
     pub fn put(&self, target: &str, body: &[u8]) {
         let answer = self.ask("PUT", target, body);
         assert_eq!((answer.status, answer.text()), (200, "true"), "PUT {target}");
+    }
+
+    /// Returns a `lictor` command that connects to this agent.
+    #[must_use]
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(lictor());
+        command.args(arguments).env("CONSUL_HTTP_ADDR", self.address.to_string());
+        command
+    }
+
+    /// Runs a [command](Self::command). Returns whether it succeeded, and its standard output followed by its errors.
+    ///
+    /// # Panics
+    /// Panics if the command cannot be started, or if its output is not UTF-8.
+    pub fn run(&self, arguments: &[&str]) -> (bool, String) {
+        let output = self.command(arguments).output().expect("lictor can be run");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("lictor prints UTF-8");
+        (output.status.success(), text)
+    }
+
+    /// Waits until the agent's output contains `text`.
+    pub fn wait_for_output(&self, text: &str) {
+        self.process.wait_for_output(text);
     }
 
     /// Waits until the agent knows a leader.
@@ -320,6 +359,11 @@ impl Process {
     #[must_use]
     pub fn output(&self) -> String {
         self.output.lock().expect("the readers do not panic").clone()
+    }
+
+    /// Waits until the output contains `text`.
+    pub fn wait_for_output(&self, text: &str) {
+        until(&format!("the output contains {text:?}"), || self.output().contains(text).then_some(()));
     }
 
     /// Stops reading the output of the process until the returned guard is dropped.

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client, joining, server_of, wait_for_members};
-use lictor_tests::{Agent, Answer, binary, until};
+use lictor_tests::{Agent, Answer, until};
 use serde_json::{Value, json};
 
 const NAMES: [&str; 4] = ["s0", "s1", "s2", "c0"];
@@ -37,8 +37,8 @@ pub(super) fn token(agent: &Agent, rules: &str) -> String {
 }
 
 fn command(agent: &Agent, token: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(binary::lictor());
-    command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).env("SHELL", "/bin/sh");
+    let mut command = agent.command(args);
+    command.env("SHELL", "/bin/sh");
     if !token.is_empty() {
         command.env("CONSUL_HTTP_TOKEN", token);
     }
@@ -209,9 +209,9 @@ fn commands_send_tokens(agent: &Agent, directory: &Path) -> Vec<String> {
     assert_eq!(agent.get("/v1/session/list").json(), json!([]), "a lock that was refused leaves no session");
 
     let mut watch = Process::run(command(agent, &token, &["watch", "-type=key", "-key=job/w", "echo seen; cat"]));
-    until("the watch has begun", || watch.output().contains("seen").then_some(()));
+    watch.wait_for_output("seen");
     assert_eq!(ask(agent, &token, "PUT", "/v1/kv/job/w", "news").text(), "true");
-    until("the watch has news", || watch.output().contains("bmV3cw==").then_some(()));
+    watch.wait_for_output("bmV3cw==");
     watch.signal(Signal::INT);
     watch.wait();
     vec![token]
@@ -350,8 +350,7 @@ fn token_update_names_the_grants_that_it_removes() {
 
 #[test]
 fn without_access_control_there_are_no_tokens() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     for (method, path) in [("PUT", "create"), ("GET", "list"), ("GET", "replication"), ("POST", "info/x")] {
         let answer = ask(&agent, "any", method, &format!("/v1/acl/{path}"), "");
         assert_eq!((answer.status, answer.text()), (401, "ACL support disabled"), "{path}");

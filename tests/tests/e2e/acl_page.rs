@@ -13,10 +13,6 @@ use super::security_page::{blocks, run};
 const PAGE: &str = include_str!("../../../docs/guide/acl.md");
 const NAMES: [&str; 2] = ["server", "client"];
 
-fn wait_for_line(agent: &Agent, text: &str) {
-    until(text, || agent.output().contains(text).then_some(()));
-}
-
 #[test]
 fn enabling_acls_locks_nobody_out() {
     let directory = tempfile::tempdir().unwrap();
@@ -66,7 +62,7 @@ fn enabling_acls_locks_nobody_out() {
     }
     let refused = ask(&agent, &app, "PUT", "/v1/kv/other", "");
     assert!(refused.status == 403 && refused.text().starts_with("Permission denied: "), "{refused:?}");
-    blocks(PAGE, "Switching it on", "text")[0].split("5cc19d1b").for_each(|part| wait_for_line(&agent, part));
+    blocks(PAGE, "Switching it on", "text")[0].split("5cc19d1b").for_each(|part| agent.wait_for_output(part));
     assert!(!agent.output().contains(&app));
 }
 
@@ -78,8 +74,8 @@ fn acl_bootstrap_can_be_repeated_only_after_a_reset() {
     let options = configured(path, server_of(1, NAMES[0], path), &config);
     let bootstrap = |agent: &Agent| agent.ask("PUT", "/v1/acl/bootstrap", b"");
     let agent = Agent::start(&options);
-    wait_for_line(&agent, "Run `lictor acl bootstrap` to create one");
-    wait_for_line(&agent, r#"lacks service "web" { policy = "write" }"#);
+    agent.wait_for_output("Run `lictor acl bootstrap` to create one");
+    agent.wait_for_output(r#"lacks service "web" { policy = "write" }"#);
     let first = bootstrap(&agent).json();
     let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| first[field].as_str().unwrap());
     assert_eq!(ask(&agent, secret, "DELETE", &format!("/v1/acl/token/{accessor}"), "").status, 500);
@@ -88,7 +84,7 @@ fn acl_bootstrap_can_be_repeated_only_after_a_reset() {
     agent.end(Signal::KILL);
 
     let (agent, index) = (Agent::start(&options), first["CreateIndex"].as_u64().unwrap());
-    wait_for_line(&agent, &format!("write the number {index} to the file"));
+    agent.wait_for_output(&format!("write the number {index} to the file"));
     assert!(bootstrap(&agent).text().ends_with(&format!("(reset index: {index})")));
     let file = path.join(NAMES[0]).join("acl-bootstrap-reset");
     for (written, status) in [(index + 1, 403), (index, 200), (index, 403)] {

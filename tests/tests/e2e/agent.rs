@@ -160,11 +160,11 @@ fn sighup_reloads_the_log_level() {
     assert!(!agent.output().contains("[DEBUG]"));
     fs::write(&file, r#"{"log_level": "debug", "node_name": "other"}"#).unwrap();
     agent.signal(Signal::HUP);
-    until("the configuration is reloaded", || agent.output().contains("the log level is debug").then_some(()));
+    agent.wait_for_output("the log level is debug");
     assert!(agent.output().contains("apply the changes to these settings: node_name"));
     assert!(agent.get("/v1/agent/self").text().contains(r#""LogLevel":"debug""#));
     agent.get("/v1/status/leader");
-    until("requests are logged", || agent.output().contains("[DEBUG] http: GET /v1/status/leader 200").then_some(()));
+    agent.wait_for_output("[DEBUG] http: GET /v1/status/leader 200");
     assert_eq!(agent.end(Signal::TERM).code(), Some(1));
 }
 
@@ -176,14 +176,14 @@ fn sigusr1_prints_the_metrics_and_other_signals_are_ignored() {
     agent.signal(Signal::ALARM);
     agent.signal(Signal::USR1);
     let gauge = "[G] 'consul.raft.applied_index': ";
-    until("the metrics are printed", || agent.output().contains(gauge).then_some(()));
+    agent.wait_for_output(gauge);
     assert_eq!(agent.get("/v1/kv/a?raw").text(), "1");
 }
 
 #[test]
 fn json_log_has_an_object_on_each_line() {
     let mut agent = Process::agent(&["-dev", "-log-json", "-data-dir=unused"]);
-    let says = |text: &str| until(text, || agent.output().contains(text).then_some(()));
+    let says = |text: &str| agent.wait_for_output(text);
     says("Lictor agent running!");
     agent.signal(Signal::USR1);
     says("consul.raft.applied_index");
@@ -210,7 +210,7 @@ fn agent_keeps_running_if_its_output_is_not_read() {
     }
     agent.put("/v1/kv/a", b"1");
     drop(unread);
-    until("it says what is lost", || agent.output().contains("lines were dropped").then_some(()));
+    agent.wait_for_output("lines were dropped");
     let unread = agent.leave_output();
     agent.signal(Signal::TERM);
     until("it ends", || agent.http_is_closed().then_some(()));

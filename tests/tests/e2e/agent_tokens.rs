@@ -2,10 +2,9 @@
 
 use std::fs;
 use std::net::UdpSocket;
-use std::process::Command;
 
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, binary, uninterrupted, until};
+use lictor_tests::{Agent, uninterrupted, until};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
@@ -27,9 +26,7 @@ fn strict_with(mut more: Value, options: &[&str]) -> Agent {
 
 /// Runs a command with the management token, and returns its combined output.
 fn lictor(agent: &Agent, args: &[&str]) -> String {
-    let mut command = Command::new(binary::lictor());
-    command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).env("CONSUL_HTTP_TOKEN", ROOT);
-    let output = command.output().unwrap();
+    let output = agent.command(args).env("CONSUL_HTTP_TOKEN", ROOT).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 

@@ -8,7 +8,7 @@ use std::process::Command;
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::server_of;
 use lictor_tests::wait::{TIMEOUT, until_within};
-use lictor_tests::{Agent, Answer, binary, require_full_size, until};
+use lictor_tests::{Agent, Answer, require_full_size, until};
 use serde_json::{Value, json};
 
 use super::acl::ask;
@@ -28,15 +28,8 @@ fn audit(directory: &Path, settings: &str, sink: &str) -> String {
     )
 }
 
-/// Runs a command against an agent. Returns whether it succeeded, and its output.
-pub(super) fn lictor(agent: &Agent, args: &[&str]) -> (bool, String) {
-    let mut command = Command::new(binary::lictor());
-    let output = command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).output().unwrap();
-    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
-
 pub(super) fn wait_for_status(agent: &Agent, text: &str) {
-    until(&format!("the status says {text:?}"), || lictor(agent, &["status"]).1.contains(text).then_some(()));
+    until(&format!("the status says {text:?}"), || agent.run(&["status"]).1.contains(text).then_some(()));
 }
 
 pub(super) fn metric(agent: &Agent, name: &str) -> Option<f64> {
@@ -387,7 +380,7 @@ fn log_without_a_sink_is_written_to_the_data_directory() {
     agent.wait_for_leader();
     agent.put("/v1/kv/a", b"");
     for warning in ["has no usable sink", "requests between agents are not recorded"] {
-        until(warning, || agent.output().contains(warning).then_some(()));
+        agent.wait_for_output(warning);
     }
     until("the write is recorded", || text(&directory.path().join("s1")).contains("kv.put").then_some(()));
 }

@@ -56,10 +56,6 @@ fn metric(client: &Agent, name: &str) -> u64 {
     answer.text().lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).expect(name)
 }
 
-fn wait_for_line(agent: &Agent, line: &str) {
-    until(line, || agent.output().contains(line).then_some(()));
-}
-
 fn wait_for_write(agent: &Agent, token: &str) {
     let target = format!("/v1/kv/a?token={token}");
     until("a write succeeds", || (agent.ask("PUT", &target, b"1").status == 200).then_some(()));
@@ -82,7 +78,7 @@ fn client_agent_gets_and_renews_certificates_across_server_failures() {
     cluster::wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
     let client = Agent::start(&site.client("c", &servers[0], &json!({})));
     wait_for_write(&client, "");
-    wait_for_line(&client, "valid for 5s");
+    client.wait_for_output("valid for 5s");
     // A delayed renewal lets the short-lived certificate expire, and new connections then fail for a moment.
     let snapshot = until("a snapshot is saved", || Some(client.get("/v1/snapshot")).filter(|it| it.status == 200));
 
@@ -168,13 +164,13 @@ fn request_needs_write_permission_for_the_node() {
         server.ask("PUT", "/v1/acl/token?token=root", body.as_bytes()).json()["SecretID"].as_str().unwrap().to_owned()
     };
     let client = Agent::start(&site.client("c", &server, &acl(json!({}))));
-    wait_for_line(&client, "set acl.tokens.agent to a token that has write permission for the node \"c\"");
+    client.wait_for_output("set acl.tokens.agent to a token that has write permission for the node \"c\"");
     let use_token = |token: &str| {
         site.configure("c", 1, &acl(json!({ "agent": token })));
         client.signal(Signal::HUP);
     };
     use_token("no-such-token");
-    wait_for_line(&client, "ACL not found: set acl.tokens.agent");
+    client.wait_for_output("ACL not found: set acl.tokens.agent");
     use_token(&token_for("other"));
     until("the other node's token is refused", || {
         let output = client.output();
@@ -192,21 +188,21 @@ fn failed_requests_are_explained() {
     let (site, other) = (Site::new(), Site::new());
     let unwilling = Agent::start(&site.server("u", 1, &json!({ "auto_encrypt": { "allow_tls": false } })));
     let client = Agent::start(&site.client("c1", &unwilling, &json!({})));
-    wait_for_line(&client, "check that it has auto_encrypt.allow_tls set");
-    wait_for_line(&unwilling, "auto_encrypt.allow_tls is not set");
+    client.wait_for_output("check that it has auto_encrypt.allow_tls set");
+    unwilling.wait_for_output("auto_encrypt.allow_tls is not set");
     assert_eq!(metric(&client, "expiry_seconds"), 0);
     assert!(metric(&client, "failures_total") > 0);
 
     let server = Agent::start(&site.server("s", 1, &json!({})));
     let foreign = Agent::start(&other.client("c2", &server, &json!({})));
-    wait_for_line(&foreign, "the certificate is signed by an unknown authority");
+    foreign.wait_for_output("the certificate is signed by an unknown authority");
 
     let port = server.get("/v1/agent/self").json()["Member"]["Tags"]["port"].as_str().unwrap().to_owned();
     let mut plain = TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
     plain.write_all(b"E and no TLS").unwrap();
     let _ = plain.read_to_end(&mut Vec::new());
     drop(plain);
-    wait_for_line(&server, "the peer does not use TLS on this port");
+    server.wait_for_output("the peer does not use TLS on this port");
     assert!(!server.output().contains("issued a certificate"));
 }
 
@@ -245,7 +241,7 @@ fn unsafe_settings_prevent_the_start() {
 fn server_without_hostname_verification_starts_but_issues_nothing() {
     let site = Site::new();
     let server = Agent::start(&site.server("s", 1, &json!({ "verify_server_hostname": false })));
-    wait_for_line(&server, "issues no certificates while verify_server_hostname is false");
+    server.wait_for_output("issues no certificates while verify_server_hostname is false");
     let client = Agent::start(&site.client("c", &server, &json!({})));
     wait_for_status(&server, "FAILING: No server issues a certificate to c.");
     assert!(!server.output().contains("issued a certificate"));
@@ -267,6 +263,6 @@ fn refused_certificate_is_renewed() {
     let options = [cluster::server_of(1, "s", &site.0.path("")), next.configure("s", 0, &json!({})).into()].concat();
     let _server = Agent::start(&cluster::joining(options, &client));
     wait_for_write(&client, "");
-    wait_for_line(&client, "a peer has refused this agent's certificate");
+    client.wait_for_output("a peer has refused this agent's certificate");
     wait_for_status(&client, "dc1: HEALTHY");
 }

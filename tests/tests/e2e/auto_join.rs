@@ -114,7 +114,7 @@ impl Cloud {
 
     /// Waits for a line in the agent's log. Then checks that the agent has sent no further request and shows no secret.
     fn expect_outcome(&self, agent: &Agent, text: &str) {
-        until(text, || agent.output().contains(text).then_some(()));
+        agent.wait_for_output(text);
         assert!(self.listener.accept().is_err());
         assert!(!agent.output().contains(SECRET), "{}", agent.output());
         assert!(!agent.get("/v1/agent/self").text().contains(SECRET));

@@ -8,7 +8,7 @@ use std::process::Command;
 use lictor_tests::cluster::{client, cluster_stat, joining, server_of};
 use lictor_tests::{Agent, binary, require_program, until};
 
-use super::audit::{PROMETHEUS, lictor, metric, wait_for_status};
+use super::audit::{PROMETHEUS, metric, wait_for_status};
 
 fn backup(directory: &Path) -> String {
     format!(r#"-hcl=backup {{ directory = "{}" interval = "1s" retain = 2 }}"#, directory.display())
@@ -48,7 +48,7 @@ fn scheduled_snapshots_are_private_pruned_and_restorable() {
     assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o600);
 
     agent.put("/v1/kv/a", b"later");
-    let (is_restored, output) = lictor(&agent, &["snapshot", "restore", copy.to_str().unwrap()]);
+    let (is_restored, output) = agent.run(&["snapshot", "restore", copy.to_str().unwrap()]);
     assert!(is_restored, "{output}");
     assert_eq!(agent.get("/v1/kv/a?raw").text(), "saved");
 }
@@ -67,7 +67,7 @@ fn rebuilt_cluster_neither_deletes_nor_waits_for_earlier_snapshots() {
 
     let hourly = backup(directory).replace(r#""1s" retain = 2"#, r#""1h" retain = 1"#);
     let rebuilt = start("rebuilt", &[hourly, same_id]);
-    until("the rebuilt cluster saves a snapshot", || rebuilt.output().contains("backup: saved").then_some(()));
+    rebuilt.wait_for_output("backup: saved");
     // The report is published after retention has run.
     wait_for_status(&rebuilt, " old, on rebuilt.");
     assert_eq!(snapshots(directory).split_last().unwrap().1, earlier);
@@ -84,11 +84,11 @@ fn failure_shows_at_a_client_agent_until_a_snapshot_succeeds() {
     wait_for_status(&other, "Scheduled snapshots are failing on s1: cannot read backup.directory: No such file");
     until("the metrics show the failure", || (metric(&server, "lictor_backup_failing") == Some(1.0)).then_some(()));
     assert_eq!(metric(&server, "lictor_backup_age_seconds"), None);
-    until("the failure is logged", || server.output().contains("backup: cannot read backup.directory").then_some(()));
+    server.wait_for_output("backup: cannot read backup.directory");
 
     fs::create_dir(&backups).unwrap();
     wait_for_status(&other, " old, on s1.");
-    assert!(!lictor(&other, &["status"]).1.contains("failing"));
+    assert!(!other.run(&["status"]).1.contains("failing"));
     until("the metrics show the recovery", || (metric(&server, "lictor_backup_failing") == Some(0.0)).then_some(()));
 }
 

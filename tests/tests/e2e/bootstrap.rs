@@ -30,10 +30,6 @@ fn assert_owner(agent: &Agent, value: &str) -> u64 {
     answer.index()
 }
 
-fn wait_for_log(agent: &Agent, text: &str) {
-    until(text, || agent.output().contains(text).then_some(()));
-}
-
 #[test]
 fn lost_cluster_is_rebuilt_for_its_client_agents() {
     let directory = tempfile::tempdir().unwrap();
@@ -77,7 +73,7 @@ fn datacenter_id_is_available_without_servers() {
     let agent = Agent::start(&joining(client("c1", root), &lost));
     let id = cluster_stat(&agent, "datacenter_id");
     lost.end(Signal::KILL);
-    wait_for_log(&agent, &format!("Datacenter ID: {id}"));
+    agent.wait_for_output(&format!("Datacenter ID: {id}"));
     assert_eq!(until("the running agent has stored the ID", || stored_id("c1").ok()).trim_end(), id);
     agent.end(Signal::KILL);
     assert_eq!(stored_id("c1").unwrap().trim_end(), id);
@@ -100,7 +96,7 @@ fn servers_never_mix_different_snapshots() {
     let first = Agent::start(&server_of(3, "s1", root));
     let start = |name| Agent::start(&joining(server_of(3, name, root), &first));
     let [second, unprepared] = ["s2", "s3"].map(start);
-    wait_for_log(&unprepared, "the servers have different snapshots");
+    unprepared.wait_for_output("the servers have different snapshots");
     second.end(Signal::KILL);
     bootstrap(root, "s2", &["right"]).unwrap();
     let second = start("s2");
@@ -109,7 +105,7 @@ fn servers_never_mix_different_snapshots() {
     }
 
     bootstrap(root, "s4", &["wrong"]).unwrap();
-    wait_for_log(&start("s4"), "it did not start from this server's snapshot");
+    start("s4").wait_for_output("it did not start from this server's snapshot");
 }
 
 #[test]
@@ -130,7 +126,7 @@ fn snapshot_is_refused_if_consul_has_run_since() {
     run_consul(2);
     let mut refused = Process::agent(&server_of(1, "s1", root));
     assert!(!refused.wait().success());
-    until("the cause is shown", || refused.output().contains("may lack acknowledged writes").then_some(()));
+    refused.wait_for_output("may lack acknowledged writes");
 
     bootstrap(root, "s1", &["saved"]).unwrap();
     assert_owner(&Agent::start(&server_of(1, "s1", root)), "saved");
@@ -147,7 +143,7 @@ fn another_datacenters_snapshot_needs_an_option() {
     bootstrap(root, "s1", &["saved"]).unwrap();
     let mut refused = Process::agent(&server_of(1, "s1", root));
     assert!(!refused.wait().success());
-    until("the remedy is shown", || refused.output().contains("-from-datacenter=dc2").then_some(()));
+    refused.wait_for_output("-from-datacenter=dc2");
     assert!(bootstrap(root, "s1", &["-from-datacenter=dc3", "saved"]).unwrap_err().contains(r#"datacenter "dc2""#));
     bootstrap(root, "s1", &["-from-datacenter=dc2", "saved"]).unwrap();
     assert_owner(&Agent::start(&server_of(1, "s1", root)), "saved");

@@ -22,8 +22,7 @@ fn check_op(verb: &str, check: &Value) -> Value {
 
 #[test]
 fn catalog_moves_a_check_only_after_its_removal() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let check = |id: &str, service: &str| json!({ "Node": "external", "CheckID": id, "ServiceID": service });
     assert_eq!(put(&agent, "catalog/register", &registration("a", &check("health", "a"))).0, 200);
 
@@ -49,8 +48,7 @@ fn service_cannot_take_the_built_in_check() {
 
 #[test]
 fn check_of_the_type_session_is_refused() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let check = json!({ "Node": "external", "Name": "alive", "Type": "session" });
     let at_agent = json!({ "Name": "alive", "Type": "session" });
     for (path, body, expected) in [

@@ -333,7 +333,7 @@ fn reload_deregisters_services_removed_from_the_files() {
     // An invalid file neither changes the registrations nor stops the agent.
     fs::write(&file, "{").unwrap();
     agent.signal(Signal::HUP);
-    until("it is told", || agent.output().contains("keeping the previous configuration").then_some(()));
+    agent.wait_for_output("keeping the previous configuration");
     assert_eq!(services(), ["comes", "consul", "registered", "stays"]);
 }
 

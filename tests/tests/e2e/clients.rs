@@ -50,8 +50,7 @@ fn register(agent: &Agent, id: &str, port: u32) {
 
 #[test]
 fn filtered_query_keeps_blocking_on_changes_that_its_filter_excludes() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     register(&agent, "ours", 80);
     let read = "/v1/health/service/web?filter=Service.ID==ours";
     let mut ports = 81..;
@@ -89,8 +88,7 @@ fn read_of_a_service_blocks_on_its_hash() {
 
 #[test]
 fn cached_read_follows_the_catalog() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let target = "/v1/health/service/web?cached";
     assert_eq!(agent.get(target).header("x-cache"), Some("MISS"));
     for port in [80, 81] {

@@ -70,8 +70,7 @@ fn requests_return_the_documented_responses() {
 fn py_consul_example_prints_the_documented_output() {
     let loaded = Command::new("python3").args(["-c", "import consul"]).output().ok().filter(|it| it.status.success());
     let Some(_) = require("py-consul", loaded.ok_or("python3 or the library is not installed")) else { return };
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let (_, section) = PAGE.split_once(LIBRARY).unwrap();
     let mut blocks = section.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
     let (program, output) = (blocks.next().unwrap(), blocks.next().unwrap());

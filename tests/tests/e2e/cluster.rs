@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use lictor_tests::agent::{Process, Signal};
@@ -10,7 +9,7 @@ use lictor_tests::cluster::{
     check_state, client, joining, leader, server_of, status, wait_for_members, wait_for_voters,
 };
 use lictor_tests::wait::until_within;
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, until};
 use serde_json::Value;
 
 /// The longest time that Serf needs to detect a failure in a pool of five members. It takes up to 4 s until the failed
@@ -50,8 +49,7 @@ fn nodes(agent: &Agent) -> Vec<String> {
 }
 
 fn run(agent: &Agent, args: &[&str]) -> String {
-    let mut command = Command::new(binary::lictor());
-    let output = command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).output().unwrap();
+    let output = agent.command(args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -185,7 +183,7 @@ fn a_copy_of_an_agents_data_is_refused_under_another_name() {
     assert_eq!(late.wait().code(), Some(1));
     let wanted = format!("the node ID of this agent belongs to c0 at {}", first.gossip());
     assert!(late.output().contains(&wanted), "{}", late.output());
-    until("the server names both", || server.output().contains("two agents have the same node ID").then_some(()));
+    server.wait_for_output("two agents have the same node ID");
     assert_eq!(status(&server, "copy"), None);
 }
 

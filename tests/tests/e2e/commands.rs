@@ -12,15 +12,9 @@ use lictor_tests::cluster::own_address;
 use lictor_tests::{Agent, binary, until};
 use serde_json::json;
 
-fn dev() -> Agent {
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
-    agent
-}
-
 fn lictor(agent: &Agent, args: &[&str]) -> Command {
-    let mut command = Command::new(binary::lictor());
-    command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).env("SHELL", "/bin/sh");
+    let mut command = agent.command(args);
+    command.env("SHELL", "/bin/sh");
     command
 }
 
@@ -34,7 +28,7 @@ fn stdout(output: &Output) -> &str {
 
 #[test]
 fn lock_passes_a_fencing_token_and_reports_the_exit_status() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let line = "echo $CONSUL_LOCK_HELD $LICTOR_LOCK_KEY $LICTOR_LOCK_SESSION $LICTOR_LOCK_INDEX";
     let held = run(&agent, &["lock", "a/b/", line]);
     let words: Vec<&str> = stdout(&held).split_whitespace().collect();
@@ -67,7 +61,7 @@ fn lock_passes_a_fencing_token_and_reports_the_exit_status() {
 
 #[test]
 fn signals_reach_the_command_under_a_lock() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let line = "trap 'echo got usr1' USR1; trap 'echo got term; exit 0' TERM; echo up; while :; do sleep 0.01; done";
     let mut lock = Process::run(lictor(&agent, &["lock", "-verbose", "a", line]));
     let says = |word: &str| until(word, || lock.output().lines().any(|said| said == word).then_some(()));
@@ -85,7 +79,7 @@ fn signals_reach_the_command_under_a_lock() {
 
 #[test]
 fn command_that_ignores_sigterm_is_killed_after_the_lock_is_lost() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let line = "trap '' TERM; echo up; while :; do sleep 0.01; done";
     let mut lock = Process::run(lictor(&agent, &["lock", "-verbose", "a", line]));
     until("it is up", || lock.output().lines().any(|said| said == "up").then_some(()));
@@ -103,7 +97,7 @@ fn command_that_ignores_sigterm_is_killed_after_the_lock_is_lost() {
 
 #[test]
 fn a_tree_that_is_exported_can_be_imported() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     agent.put("/v1/kv/tree/a?flags=18446744073709551615", b"\xff\0");
     agent.put("/v1/kv/tree/empty", b"");
     agent.put("/v1/kv/other", b"1");
@@ -133,7 +127,7 @@ fn a_tree_that_is_exported_can_be_imported() {
 
 #[test]
 fn extra_slashes_in_keys_are_ignored_by_reads() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     agent.put("/v1/kv/a/b", b"1");
     for key in ["a/b", "/a/b", "//a/b", "a///b"] {
         assert_eq!(stdout(&run(&agent, &["kv", "get", key])), "1\n", "{key}");
@@ -146,7 +140,7 @@ fn extra_slashes_in_keys_are_ignored_by_reads() {
 
 #[test]
 fn watch_runs_its_command_only_for_relevant_changes() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("seen");
     let line = format!("cat >> {0}; echo $CONSUL_INDEX >> {0}", file.display());
@@ -173,7 +167,7 @@ fn watch_runs_its_command_only_for_relevant_changes() {
 
 #[test]
 fn a_watch_leaves_no_command_behind() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     agent.put("/v1/kv/a", b"1");
     let folder = tempfile::tempdir().unwrap();
     for signal in [Signal::INT, Signal::TERM, Signal::KILL, Signal::HUP, Signal::QUIT] {
@@ -260,7 +254,7 @@ fn usage_follows_an_argument_error() {
 
 #[test]
 fn commands_normalize_key_names_alike_and_import_keeps_what_export_wrote() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let run = |args: &[&str]| crate::operator::run(&agent, &[&["kv"], args].concat());
     assert_eq!(run(&["put", "app//x/../db", "1"]).1, "Success! Data written to: app/db\n");
     assert_eq!(run(&["get", "//app/./db"]).1, "1\n");

@@ -164,7 +164,7 @@ fn mistyped_join_entries_are_reported_without_their_values() {
         // One usable entry is enough for the start.
         &format!("-join={}", seed.gossip()),
     ]);
-    until("the first join is complete", || agent.output().contains("    Join completed").then_some(()));
+    agent.wait_for_output("    Join completed");
     let output = until("both entries are reported", || {
         Some(agent.output()).filter(|output| output.matches("contains white space").count() == 2)
     });

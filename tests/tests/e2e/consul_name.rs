@@ -37,7 +37,7 @@ fn banner_has_the_line_that_testcontainers_waits_for() {
     let ready = ready_file(&agent, &installed.path("ready"));
     let output = until("the banner", || Some(agent.output()).filter(|output| output.contains("Log data")));
     assert!(output.contains("==> Starting Consul agent...\n==> Consul agent running!\n"), "{output}");
-    until("the log line", || agent.output().contains("agent: Consul agent running!").then_some(()));
+    agent.wait_for_output("agent: Consul agent running!");
     assert!(output.contains(&format!("Version: 'v1.10.0' (Lictor v{VERSION})")), "{output}");
     assert_eq!(ask(&ready, "PUT", "/v1/kv/a", b"1").text(), "true");
 }

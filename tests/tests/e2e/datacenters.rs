@@ -69,8 +69,7 @@ fn datacenters_cooperate_and_survive_each_others_outage() {
     for (datacenter, key, value) in [("dc1", "k-here", "here"), ("dc2", "k", "there")] {
         let (status, _, wrong) = run(asker, &["snapshot", "save", &format!("-datacenter={datacenter}"), &saved]);
         assert_eq!((status, &*wrong), (0, ""));
-        let copy = Agent::dev();
-        copy.wait_for_leader();
+        let copy = Agent::dev_with_leader();
         assert_eq!(run(&copy, &["snapshot", "restore", &saved]).0, 0);
         assert_eq!(copy.get(&format!("/v1/kv/{key}?raw")).text(), value);
 
@@ -205,7 +204,7 @@ fn datacenter_with_a_duplicate_name_gets_no_calls_or_permissions() {
     assert_eq!((refused.status, refused.text()), (403, "ACL not found"));
 
     for agent in [&one, &two] {
-        until("the log names the newcomer", || agent.output().contains("server four.dc1 at 127.0.80.4").then_some(()));
+        agent.wait_for_output("server four.dc1 at 127.0.80.4");
         let (_, members, _) = run(agent, &["members", "-wan"]);
         let marked: Vec<&str> = members.lines().filter(|line| line.contains("a different datacenter")).collect();
         assert!(marked.len() == 1 && marked[0].starts_with("four.dc1"), "{members}");

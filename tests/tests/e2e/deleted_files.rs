@@ -3,11 +3,10 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{joining, leader, server_of, wait_for_voters};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, until};
 
 const LOST: &str = "were changed by another program";
 const COMPLETE: &str = "has this server's complete state again";
@@ -25,16 +24,9 @@ fn wait_for_line(agent: &Agent, text: &str, count: usize) {
     until(&format!("the log says {text:?}"), || (agent.output().matches(text).count() >= count).then_some(()));
 }
 
-/// Runs a command against the agent, and returns whether it succeeded and its output.
-fn run(agent: &Agent, words: &[&str]) -> (bool, String) {
-    let mut command = Command::new(binary::lictor());
-    let output = command.args(words).env("CONSUL_HTTP_ADDR", agent.address().to_string()).output().unwrap();
-    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
-
 fn wait_for_status(agent: &Agent, text: &str) {
     until(&format!("the status says {text:?}"), || {
-        let screen = run(agent, &["status"]).1;
+        let screen = agent.run(&["status"]).1;
         screen.split_whitespace().collect::<Vec<_>>().join(" ").contains(text).then_some(())
     });
 }
@@ -103,9 +95,9 @@ fn emptied_directory_stays_empty_and_the_data_can_be_saved() {
 
     wait_for_line(&agent, DISOWNED, 1);
     wait_for_status(&agent, "so the server stores nothing");
-    assert!(run(&agent, &["ready"]).1.contains("deleted or replaced"));
+    assert!(agent.run(&["ready"]).1.contains("deleted or replaced"));
     let archive = root.path().join("saved.snap");
-    let (is_saved, said) = run(&agent, &["snapshot", "save", "-stale", archive.to_str().unwrap()]);
+    let (is_saved, said) = agent.run(&["snapshot", "save", "-stale", archive.to_str().unwrap()]);
     assert!(is_saved, "{said}");
 
     agent.end(Signal::TERM);
@@ -113,7 +105,7 @@ fn emptied_directory_stays_empty_and_the_data_can_be_saved() {
     let successor = Agent::on(&data);
     successor.wait_for_leader();
     let (is_restored, said) =
-        run(&successor, &["snapshot", "restore", "-force", "-from-datacenter=dc1", archive.to_str().unwrap()]);
+        successor.run(&["snapshot", "restore", "-force", "-from-datacenter=dc1", archive.to_str().unwrap()]);
     assert!(is_restored, "{said}");
     assert_eq!(successor.get("/v1/kv/before").status, 200);
 }

@@ -27,7 +27,7 @@ fn command_runs_again_until_it_prints_an_address() {
     options.push(format!("-retry-join=exec=cat {} && echo '{{{{.Note}}}}' >&2", file.display()));
     let client = Agent::start(&options);
     let failure = "the discovery command \"cat\" exited with code 1: \"cat: ";
-    until(failure, || client.output().contains(failure).then_some(()));
+    client.wait_for_output(failure);
     // The default of retry_interval is longer than this test's timeout.
     fs::write(&file, format!("localhost:{}\r\n", server.gossip().port())).unwrap();
     cluster::wait_for_members(&server, &["c"]);

@@ -64,7 +64,7 @@ fn drop_in_init_waits_for_the_agent_of_a_script_and_a_repeated_signal_does_not_h
     let mut init = installed.start(init, &["sh", "-c", script]);
     let mut first_signal = None;
     for awaited in ["agent: Consul agent running!", "will serve requests for another 1s"] {
-        until(awaited, || init.output().contains(awaited).then_some(()));
+        init.wait_for_output(awaited);
         first_signal.get_or_insert_with(Instant::now);
         if !init.has_ended() {
             init.signal(Signal::TERM);

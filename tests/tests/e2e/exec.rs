@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
-use lictor_tests::{Agent, binary, sweep, until};
+use lictor_tests::{Agent, sweep, until};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use serde_json::{Value, json};
 
@@ -58,14 +58,8 @@ fn wait_for_check(agent: &Agent, node: &str, check: &str, status: &str) {
     until(&format!("{check} of {node} is {status}"), || (check_state(agent, node, check)? == status).then_some(()));
 }
 
-fn command(agent: &Agent, args: &[&str]) -> Command {
-    let mut command = Command::new(binary::lictor());
-    command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string());
-    command
-}
-
 fn exec(agent: &Agent, args: &[&str]) -> Output {
-    command(agent, &[&["exec"], args].concat()).output().expect("lictor can be run")
+    agent.command(&[&["exec"], args].concat()).output().expect("lictor can be run")
 }
 
 fn out(output: &Output) -> String {
@@ -124,7 +118,7 @@ fn returns_as_soon_as_all_nodes_finish(agent: &Agent) {
 }
 
 fn interrupt_cleans_up(agent: &Agent) {
-    let mut running = Process::run(command(agent, &["exec", "-wait=20s", "sleep 300"]));
+    let mut running = Process::run(agent.command(&["exec", "-wait=20s", "sleep 300"]));
     until("all are at work", || {
         let keys = agent.get("/v1/kv/_rexec?keys");
         (keys.status == 200 && keys.text().matches("/ack\"").count() == NAMES.len()).then_some(())
@@ -225,7 +219,7 @@ fn large_output_bypasses_the_raft_log(agents: &[Agent]) {
 
 /// A pipe that is never read must not block Ctrl-C or the cleanup of the job's session.
 fn interrupt_works_while_stdout_is_blocked(agent: &Agent) {
-    let mut command = command(agent, &["exec", "-wait=20s", "-node=^s0$", "yes"]);
+    let mut command = agent.command(&["exec", "-wait=20s", "-node=^s0$", "yes"]);
     let mut running = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     until("the command floods", || {
         let keys = agent.get("/v1/kv/_rexec?keys");
@@ -241,7 +235,7 @@ fn interrupt_works_while_stdout_is_blocked(agent: &Agent) {
 /// Checks that an endless job stops when the standard output of `lictor exec` is closed, as in
 /// `lictor exec ... | head -1`.
 fn closed_stdout_interrupts_the_job(agent: &Agent) {
-    let mut command = command(agent, &["exec", "-wait=20s", "-node=^s0$", "while echo again; do sleep 0.1; done"]);
+    let mut command = agent.command(&["exec", "-wait=20s", "-node=^s0$", "while echo again; do sleep 0.1; done"]);
     let mut running = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(running.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -264,7 +258,7 @@ fn interrupt_works_while_the_last_line_is_blocked(agent: &Agent) {
     let directory = tempfile::tempdir().unwrap();
     let marker = directory.path().join("marker");
     let print = format!("touch {}; head -c {text} /dev/zero | tr '\\0' x", marker.display());
-    let mut command = command(agent, &["exec", "-wait=20s", "-node=^s0$", &print]);
+    let mut command = agent.command(&["exec", "-wait=20s", "-node=^s0$", &print]);
     let mut running = command.stdout(writer).spawn().unwrap();
     until("the job has begun", || marker.exists().then_some(()));
     wait_for_cleanup(agent);
@@ -286,7 +280,7 @@ fn pause(agent: &Agent) {
 /// so the job still targets it.
 fn silent_node_is_reported(agent: &Agent, hanging: &Agent) {
     pause(hanging);
-    let json = command(agent, &["exec", "-json", "-wait=5s", "true"]).stdout(Stdio::piped()).spawn().unwrap();
+    let json = agent.command(&["exec", "-json", "-wait=5s", "true"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut http = agent.http();
     http.send("PUT", "/v1/exec", br#"{"Command": "true", "Wait": "5s"}"#).unwrap();
     let output = exec(agent, &["-wait=5s", "true"]);

@@ -9,12 +9,6 @@ use serde_json::{Value, json};
 
 use super::operator::run;
 
-pub(super) fn dev() -> Agent {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
-    agent
-}
-
 fn wait_until_gone(agent: &Agent, key: &str) {
     until(&format!("{key} has expired"), || (agent.get(&format!("/v1/kv/{key}")).status == 404).then_some(()));
 }
@@ -25,7 +19,7 @@ fn ttl_of(agent: &Agent, key: &str) -> Value {
 
 #[test]
 fn a_key_expires_and_wakes_its_watchers_unless_it_is_written_again() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     for key in ["plain", "txn", "renewed"] {
         agent.put(&format!("/v1/kv/{key}?ttl=1s"), b"old");
     }
@@ -50,7 +44,7 @@ fn a_key_expires_and_wakes_its_watchers_unless_it_is_written_again() {
 
 #[test]
 fn an_invalid_ttl_is_refused_and_writes_nothing() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     for (ttl, remedy) in [("", "30s"), ("30", "30s"), ("-1s", "30s"), ("0", "from 1s"), ("9000h", "to 8760h")] {
         let answer = agent.ask("PUT", &format!("/v1/kv/k?ttl={ttl}"), b"x");
         assert!(answer.status == 400 && answer.text().contains(remedy), "{ttl}: {answer:?}");

@@ -53,7 +53,7 @@ fn cluster_without_a_command_survives_a_server_crash_and_stops_on_a_signal() {
     assert_eq!(ask(&cluster, "GET", "/v1/status/peers", b"").json().as_array().unwrap().len(), 3);
     let third = Pid::from_raw(cluster["servers"][2]["pid"].as_i64().unwrap().try_into().unwrap()).unwrap();
     kill_process(third, Signal::KILL).unwrap();
-    until("the exit is reported", || dev.output().contains("the server s3 has exited (signal: killed)").then_some(()));
+    dev.wait_for_output("the server s3 has exited (signal: killed)");
     until("a write succeeds", || (ask(&cluster, "PUT", "/v1/kv/a", b"1").status == 200).then_some(()));
     dev.signal(Signal::INT);
     assert_eq!(dev.wait().code(), Some(0));

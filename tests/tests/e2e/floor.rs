@@ -8,7 +8,6 @@ use lictor_tests::{Agent, require, until};
 use serde_json::json;
 
 use super::acl::configured;
-use super::audit::lictor;
 use super::ready::wait_until_ready;
 use super::releases::{LATEST, SIXTH, unpack};
 use super::settings::validate;
@@ -56,7 +55,7 @@ fn wait_for_healthy_instances(server: &Agent, count: usize) {
 
 /// Returns the output of `lictor status` as one line.
 fn status(agent: &Agent) -> String {
-    lictor(agent, &["status"]).1.split_whitespace().collect::<Vec<_>>().join(" ")
+    agent.run(&["status"]).1.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]

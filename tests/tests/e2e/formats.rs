@@ -76,7 +76,7 @@ fn token_with_unparsable_rules_grants_nothing_and_is_logged_once() {
         assert_eq!((refused.status, other.status), (404, 200), "{refused:?}");
         let stored = agent.get("/v1/acl/info/poison?token=root").json();
         assert_eq!(stored[0]["Rules"].as_str().map(str::len), Some(62_722), "it is there as it was written");
-        until("the log names the token", || agent.output().contains(named).then_some(()));
+        agent.wait_for_output(named);
         let again = json!({ "Rules": stored[0]["Rules"] }).to_string();
         let refused = agent.ask("PUT", "/v1/acl/create?token=root", again.as_bytes());
         assert_eq!((refused.status, refused.text().contains("nested too deeply")), (400, true), "{refused:?}");
@@ -126,8 +126,7 @@ fn archive_of_90db091_restores() {
     let directory = tempfile::tempdir().unwrap();
     unpack("90db091", directory.path());
     let archive = std::fs::read(directory.path().join("archive.tgz")).unwrap();
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let answer = agent.ask("PUT", "/v1/snapshot", &archive);
     assert_eq!(answer.status, 200, "{}", answer.text());
     assert_keys(&agent);

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use lictor_tests::agent::{Process, Signal, server_options};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, until};
 use rustix::process::{Pid, kill_process};
 use serde_json::json;
 
@@ -24,9 +24,7 @@ fn agent(directory: &Path) -> Agent {
 }
 
 fn run(agent: &Agent, arguments: &[&str]) -> Process {
-    let mut command = Command::new(binary::lictor());
-    command.args(arguments).env("CONSUL_HTTP_ADDR", agent.address().to_string());
-    Process::run(command)
+    Process::run(agent.command(arguments))
 }
 
 /// Returns a shell command that starts a child process and then hangs. Both processes ignore `SIGTERM` and append their

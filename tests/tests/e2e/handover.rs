@@ -157,7 +157,7 @@ fn stop_after_a_failed_leave_has_the_status_that_the_unit_accepts() {
     // The last voter does not leave while its only successor cannot take over.
     heir.signal(Signal::STOP);
     voter.signal(Signal::TERM);
-    until("the leave fails", || voter.output().contains("Error on leave").then_some(()));
+    voter.wait_for_output("Error on leave");
     assert_eq!(voter.wait().code(), accepted_status());
 }
 

@@ -14,12 +14,6 @@ use super::acl::{ROOT, ask, token, wait_for_tokens};
 use super::operator::run;
 use super::releases::PROTOCOL;
 
-fn dev() -> Agent {
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
-    agent
-}
-
 /// Runs `lictor kv` with space-separated arguments.
 fn kv(agent: &Agent, args: &str) -> (i32, String, String) {
     run(agent, &["kv"].into_iter().chain(args.split(' ')).collect::<Vec<_>>())
@@ -62,7 +56,7 @@ fn indexes(agent: &Agent, args: &str) -> Vec<u64> {
 
 #[test]
 fn a_key_is_listed_compared_and_rolled_back() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     assert_eq!(json_of(&agent, "history", "-list"), json!([]));
     enable(&agent, "-max-versions=3 app/");
     assert_fails(&agent, "history other", "lictor kv history -enable");
@@ -95,7 +89,7 @@ fn a_key_is_listed_compared_and_rolled_back() {
 #[test]
 fn a_prefix_is_rolled_back_completely_or_not_at_all() {
     let directory = tempfile::tempdir().unwrap();
-    let server = dev();
+    let server = Agent::dev_in_catalog();
     let agent = Agent::start(&joining(client("client", directory.path()), &server));
     enable(&agent, "app/");
     put(&agent, "app/a", "1");
@@ -122,7 +116,7 @@ fn a_prefix_is_rolled_back_completely_or_not_at_all() {
 
 #[test]
 fn locks_show_in_versions_and_in_a_dry_run() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     enable(&agent, "app/");
     let before = put(&agent, "app/a", "1");
     let session = agent.ask("PUT", "/v1/session/create", b"").json()["ID"].as_str().unwrap().to_owned();
@@ -237,7 +231,7 @@ fn an_agent_without_history_is_detected() {
 
 #[test]
 fn times_and_ages_select_versions() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     enable(&agent, "-max-bytes=1MiB -max-versions=50 app/");
     let first = put(&agent, "app/k", "good");
     let history = json_of(&agent, "history", "app/k");
@@ -259,7 +253,7 @@ fn wait_for_newest_protocol(agent: &Agent) {
 #[test]
 fn deletion_that_history_cannot_undo_needs_smaller_steps_or_a_purge() {
     let directory = tempfile::tempdir().unwrap();
-    let server = dev();
+    let server = Agent::dev_in_catalog();
     let agent = Agent::start(&joining(client("client", directory.path()), &server));
     wait_for_newest_protocol(&server);
     for number in 0..30 {
@@ -284,7 +278,7 @@ fn deletion_that_history_cannot_undo_needs_smaller_steps_or_a_purge() {
 
 #[test]
 fn unchanged_write_keeps_the_index_and_replaces_the_ttl() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     wait_for_newest_protocol(&agent);
     enable(&agent, "app/");
     let first = put(&agent, "app/k", "v");
@@ -322,6 +316,6 @@ fn deletion_that_discards_history_at_protocol_14_warns_the_user_and_the_operator
         status == 0 && output.starts_with("Success!") && errors.starts_with("Warning: too many"),
         "{output}{errors}"
     );
-    until("the loss is logged", || server.output().contains("discarded the history of the prefix").then_some(()));
+    server.wait_for_output("discarded the history of the prefix");
     assert_eq!(agent.ask("DELETE", "/v1/kv/app/?recurse", b"").header("x-lictor-warning"), None);
 }

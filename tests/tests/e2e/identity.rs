@@ -5,7 +5,7 @@ use lictor_tests::cluster::{client, cluster_stat, joining, server_of, status};
 use lictor_tests::{Agent, until};
 use serde_json::Value;
 
-use super::audit::{lictor, wait_for_status};
+use super::audit::wait_for_status;
 use super::ready::wait_until_ready;
 
 /// Starts the only server of a cluster, and stores `value` in the key `owner`.
@@ -28,7 +28,7 @@ fn with_id(mut options: Vec<String>, id: &str) -> Vec<String> {
 /// Asserts that `agent` cannot join `other`, and that the error names both clusters.
 fn assert_refused(agent: &Agent, other: &Agent) {
     let ids = [agent, other].map(|agent| cluster_stat(agent, "datacenter_id"));
-    let (has_joined, output) = lictor(agent, &["join", &other.gossip().to_string()]);
+    let (has_joined, output) = agent.run(&["join", &other.gossip().to_string()]);
     assert!(!has_joined && ids.iter().all(|id| output.contains(id)), "{output}");
 }
 
@@ -39,7 +39,7 @@ fn join_between_clusters_is_refused_and_reported() {
     assert_refused(&one, &two);
     for (agent, name, other) in [(&one, "one", "two"), (&two, "two", "one")] {
         wait_for_status(agent, "dc1: DEGRADED. Agents of another cluster were refused.");
-        let shown: Value = serde_json::from_str(&lictor(agent, &["status", "-format=json"]).1).unwrap();
+        let shown: Value = serde_json::from_str(&agent.run(&["status", "-format=json"]).1).unwrap();
         assert_eq!(shown["DatacenterID"], cluster_stat(agent, "datacenter_id"));
         assert_eq!(shown["Refusals"][0], cluster_stat(agent, "refusal_1"));
         assert_eq!(status(agent, other), None);

@@ -3,13 +3,13 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::thread;
 
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client, joining, server_of, wait_for_members, wait_for_voters};
 use lictor_tests::load::Load;
-use lictor_tests::{Agent, binary, sweep, until};
+use lictor_tests::{Agent, sweep};
 use serde_json::json;
 
 const FIRST: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
@@ -31,9 +31,7 @@ fn wait_for_cluster(agents: &[Agent], names: &[&str]) {
 
 /// Runs `lictor keyring` against an agent.
 fn run_keyring(agent: &Agent, option: &str) -> Output {
-    let mut command = Command::new(binary::lictor());
-    let output = command.args(["keyring", option]).env("CONSUL_HTTP_ADDR", agent.address().to_string()).output();
-    output.unwrap()
+    agent.command(&["keyring", option]).output().unwrap()
 }
 
 /// Runs `lictor keyring` against an agent, asserts success, and returns the standard output.
@@ -90,7 +88,7 @@ fn keys_are_rotated_on_five_agents_under_load() {
     agents.remove(1).end(Signal::KILL);
     let back = Agent::start(&encrypted(options("s1"), Some(&agents[0])));
     let unused = "[WARN] agent: the gossip key in the configuration is NOT used: the keyring serf/local.keyring";
-    until(unused, || back.output().contains(unused).then_some(()));
+    back.wait_for_output(unused);
     agents.push(back);
     wait_for_cluster(&agents, &names);
 }
@@ -122,7 +120,7 @@ fn concurrent_commands_do_not_lock_a_server_out() {
     let third = servers.pop().unwrap();
     third.end(Signal::KILL);
     for server in &servers {
-        until("the third server has failed", || server.output().contains("EventMemberFailed: s2").then_some(()));
+        server.wait_for_output("EventMemberFailed: s2");
     }
     for option in [format!("-install={SECOND}"), format!("-use={SECOND}")] {
         let refused = run_keyring(&servers[0], &option);
@@ -151,7 +149,7 @@ fn agents_without_the_key_cannot_join() {
         assert!(!outside.wait().success());
         let said = outside.output();
         assert!(said.contains("gossip encryption key differs"), "{said}");
-        until("the cluster says why", || inside.output().contains(why).then_some(()));
+        inside.wait_for_output(why);
     }
     assert_eq!(inside.get("/v1/agent/members").json().as_array().unwrap().len(), 1);
 }

@@ -7,16 +7,9 @@ use std::time::{Duration, Instant};
 use lictor_tests::{Agent, binary};
 use serde_json::{Value, json};
 
-/// Starts a dev agent and waits until it accepts writes.
-fn dev() -> Agent {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
-    agent
-}
-
 #[test]
 fn readme_first_steps_work() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     assert_eq!(agent.ask("PUT", "/v1/kv/zip", b"test").text(), "true");
     let answer = agent.get("/v1/kv/zip?pretty");
     assert!(answer.text().starts_with("[\n    {\n        \"LockIndex\": 0,\n"), "{}", answer.text());
@@ -32,7 +25,7 @@ fn readme_first_steps_work() {
 
 #[test]
 fn put_get_and_delete_options_work() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     agent.put("/v1/kv/web/a?flags=18446744073709551615", b"1");
     agent.put("/v1/kv/web/sub/b", b"2");
     agent.put("/v1/kv/web/sub/c", b"");
@@ -56,7 +49,7 @@ fn put_get_and_delete_options_work() {
 
 #[test]
 fn unescaped_characters_in_urls_are_accepted() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     let mut connection = agent.http();
     for key in ["a<b>c", "a#b", "köln"] {
         assert_eq!(connection.request("PUT", &format!("/v1/kv/{key}"), b"<1>").unwrap().text(), "true");
@@ -67,7 +60,7 @@ fn unescaped_characters_in_urls_are_accepted() {
 
 #[test]
 fn blocking_query_wakes_only_for_its_own_key() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     agent.put("/v1/kv/watched", b"1");
     let index = agent.get("/v1/kv/watched").index();
     let mut blocked = agent.http();
@@ -88,7 +81,7 @@ fn blocking_query_wakes_only_for_its_own_key() {
 
 #[test]
 fn bad_input_is_refused_with_a_reason_and_changes_nothing() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     let too_large = vec![b'x'; 512 * 1024 + 1];
     let cases: [(&str, &str, &[u8], u16, &str); 12] = [
         ("GET", "/v1/kv/", b"", 400, "Missing key name"),
@@ -114,7 +107,7 @@ fn bad_input_is_refused_with_a_reason_and_changes_nothing() {
 
 #[test]
 fn truncated_bodies_change_nothing() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     for request in [
         "PUT /v1/kv/cut HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf",
         "PUT /v1/kv/cut HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
@@ -132,7 +125,7 @@ fn truncated_bodies_change_nothing() {
 
 #[test]
 fn the_command_line_puts_gets_and_deletes() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     let run = |args: &[&str]| {
         let output = Command::new(binary::lictor())
             .arg("kv")
@@ -170,7 +163,7 @@ fn the_command_line_puts_gets_and_deletes() {
 /// routes return an error for an unknown ID.
 #[test]
 fn session_ids_are_parsed_as_in_consul() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     let (unknown, without_hyphens, wrong) =
         ("adf4238a-882b-9ddc-4a9d-5b6758e4159e", "adf4238a882b9ddc4a9d5b6758e4159e0000", "nonsense");
     let renew = |id| ("PUT", format!("/v1/session/renew/{id}"));
@@ -199,7 +192,7 @@ fn session_ids_are_parsed_as_in_consul() {
 
 #[test]
 fn leader_reports_a_last_contact_of_zero() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     agent.put("/v1/kv/a", b"1");
     let index = agent.get("/v1/kv/a").index();
     let query = agent.ask("POST", "/v1/query", br#"{"Name": "q", "Service": {"Service": "consul"}}"#);

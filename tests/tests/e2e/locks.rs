@@ -213,7 +213,7 @@ fn paused_holder_is_replaced_in_time(cluster: &Cluster, journal: &Journal) {
     let group: i32 = fs::read_to_string(cluster.directory.path().join("stopped.pid")).unwrap().trim().parse().unwrap();
     let group = Pid::from_raw(group).unwrap();
     let mut successor = Process::run(lock(cluster.clients[1].address(), &work("next")));
-    until("the second one waits", || successor.output().contains("Attempting lock acquisition").then_some(()));
+    successor.wait_for_output("Attempting lock acquisition");
 
     let stopped = Instant::now();
     holder.signal(Signal::STOP);
@@ -253,8 +253,7 @@ fn with_client<T>(agent: &Agent, run: impl AsyncFnOnce(&Client) -> T) -> T {
 
 #[test]
 fn semaphore_admits_exactly_its_limit_of_holders() {
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
+    let agent = Agent::dev_in_catalog();
     let (inside, most, turns) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let deadline = Instant::now() + TIMEOUT;
     let contender = async |client: &Client| {
@@ -298,8 +297,7 @@ fn semaphore_admits_exactly_its_limit_of_holders() {
 
 #[test]
 fn lock_has_one_holder_and_an_increasing_index() {
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
+    let agent = Agent::dev_in_catalog();
     with_client(&agent, async |client| {
         let options = LockOptions::default().lock_delay(Duration::from_secs(1));
         let lock = client.lock("lead/.lock").with(options);

@@ -128,7 +128,7 @@ fn assert_rejoins_after(damage: fn(&Path)) {
     returning.extend(place);
     let again = Agent::start(&returning);
     // The startup log lines appear after the banner, so wait for them.
-    until("the loss is logged", || again.output().contains("has lost its most recent entries").then_some(()));
+    again.wait_for_output("has lost its most recent entries");
     assert_ne!(fs::read_to_string(data.join("node-id")).unwrap(), id, "it may have voted under its old ID");
     servers.insert(1, again);
     wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
@@ -204,7 +204,7 @@ fn cluster_recovers_from_the_longest_log_if_all_logs_lose_their_tails() {
         servers
     };
     for server in start() {
-        until("the remedy is logged", || server.output().contains("instructions in raft/lost-info").then_some(()));
+        server.wait_for_output("instructions in raft/lost-info");
         server.end(Signal::TERM);
     }
 

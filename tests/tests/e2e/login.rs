@@ -5,7 +5,6 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
@@ -14,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining, server_of};
-use lictor_tests::{Agent, Answer, binary, until};
+use lictor_tests::{Agent, Answer, until};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
@@ -103,10 +102,7 @@ pub(super) fn server(directory: &Path) -> Agent {
 
 /// Runs a command in `directory`. Returns its standard output if it succeeds, and otherwise its standard error.
 pub(super) fn lictor(agent: &Agent, directory: &Path, arguments: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(binary::lictor());
-    command.current_dir(directory).args(arguments);
-    command.env("CONSUL_HTTP_ADDR", agent.address().to_string()).env("CONSUL_HTTP_TOKEN", ROOT);
-    let output = command.output().unwrap();
+    let output = agent.command(arguments).current_dir(directory).env("CONSUL_HTTP_TOKEN", ROOT).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }

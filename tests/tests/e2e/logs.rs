@@ -15,10 +15,6 @@ use super::security_page::blocks;
 
 const PAGE: &str = include_str!("../../../docs/guide/monitoring.md");
 
-fn wait_for_line(agent: &Agent, text: &str) {
-    until(text, || agent.output().contains(text).then_some(()));
-}
-
 /// Returns the contents of the files in a directory, sorted by file name. Skips files that a rotation removes meanwhile.
 fn files(directory: &Path) -> Vec<String> {
     let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -31,7 +27,7 @@ fn rotated_files_contain_the_last_lines_of_the_output() {
     let directory = tempfile::tempdir().unwrap();
     let config = blocks(PAGE, "Logs", "hcl")[0].replace("/var/log/lictor", &directory.path().display().to_string());
     let mut agent = Process::agent(&["-dev", &format!("-hcl={}", config.replace("10000000", "1000"))]);
-    until("the agent runs", || agent.output().contains("agent running!").then_some(()));
+    agent.wait_for_output("agent running!");
     until("more is printed than the files keep", || {
         agent.signal(Signal::USR1);
         (agent.output().len() > 12_000).then_some(())
@@ -61,7 +57,7 @@ fn log_file_must_open_and_records_startup_errors() {
 #[test]
 fn full_log_file_does_not_stop_the_agent() {
     let agent = Agent::start(&["-dev", "-log-file=/dev/full"]);
-    wait_for_line(&agent, "cannot write or rotate log_file: No space left");
+    agent.wait_for_output("cannot write or rotate log_file: No space left");
     agent.put("/v1/kv/a", b"1");
     assert_eq!(agent.output().matches("log_file").count(), 1);
 }
@@ -74,7 +70,7 @@ fn critical_check_logs_its_reason_and_hostile_text_stays_on_one_line() {
     let id: String = HOSTILE.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let update = json!({ "Status": "critical", "Output": format!("no database {}", HOSTILE.repeat(40)) });
     assert_eq!(agent.ask("PUT", &format!("/v1/agent/check/update/{id}"), update.to_string().as_bytes()).status, 200);
-    wait_for_line(&agent, "is now critical: no database forged");
+    agent.wait_for_output("is now critical: no database forged");
 
     let output = agent.output();
     let line = output.lines().find(|line| line.contains("is now critical")).unwrap();
@@ -103,7 +99,7 @@ fn hostile_text_stays_inside_the_json_log_message() {
 fn server_without_a_cluster_logs_how_to_bootstrap_one() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(&[client("s1", directory.path()), vec!["-server".to_owned()]].concat());
-    wait_for_line(&agent, "[WARN] agent: this server is not part of a cluster");
+    agent.wait_for_output("[WARN] agent: this server is not part of a cluster");
     assert!(agent.output().contains("-bootstrap-expect=N") && !agent.output().contains("older commands"));
 }
 
@@ -133,8 +129,8 @@ fn restore_logs_that_it_replaced_the_tokens() {
     let given = json!({ "Token": token["SecretID"] }).to_string();
     assert_eq!(ask(&agent, "root", "PUT", "/v1/agent/token/agent", &given).status, 200);
     assert_eq!(agent.ask("PUT", "/v1/snapshot?token=root", &archive).status, 200);
-    wait_for_line(&agent, "[WARN] snapshot: this server's agent token is not in the restored snapshot");
-    wait_for_line(&agent, "including all ACL tokens");
+    agent.wait_for_output("[WARN] snapshot: this server's agent token is not in the restored snapshot");
+    agent.wait_for_output("including all ACL tokens");
     assert_eq!(agent.output().matches("including all ACL tokens").count(), 1);
 }
 
@@ -153,7 +149,7 @@ fn log_and_check_output_have_no_secrets() {
     let url = format!("http://user:hunter2@{}/v1/kv/a?token={secret}", agent.address());
     let check = json!({ "Name": "a", "HTTP": url, "Interval": "1s" }).to_string();
     assert_eq!(ask(&agent, ROOT, "PUT", "/v1/agent/check/register", &check).status, 200);
-    wait_for_line(&agent, "check 'a' is now critical: HTTP GET http://user:***@");
+    agent.wait_for_output("check 'a' is now critical: HTTP GET http://user:***@");
     let checks = ask(&agent, ROOT, "GET", "/v1/agent/checks", "");
     for text in [checks.text(), &agent.output()] {
         assert!([&*secret, ROOT, "hunter2"].iter().all(|secret| !text.contains(secret)), "{text}");

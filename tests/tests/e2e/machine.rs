@@ -143,7 +143,7 @@ impl Machine {
 
     /// Waits until the agent has logged `text`.
     pub(super) fn wait_for_log(&self, text: &str) {
-        until(text, || self.process.as_ref().unwrap().output().contains(text).then_some(()));
+        self.process.as_ref().unwrap().wait_for_output(text);
     }
 
     /// Waits until the data directory has a file that contains `text`.

@@ -73,7 +73,7 @@ fn local_state_is_imported_once_and_consuls_files_stay() {
     assert!(keys(&agent).contains(KEY) && !keys(&agent).contains(OLD_KEY));
     assert!(run(agent.address(), &["keyring", "-install", OLD_KEY]).status.success());
     assert_eq!(agent.ask("PUT", "/v1/agent/service/deregister/web", b"").status, 200);
-    until("the log of the import", || agent.output().contains("from Consul: the service \"web\"").then_some(()));
+    agent.wait_for_output("from Consul: the service \"web\"");
     agent.end(Signal::KILL);
 
     let agent = Agent::start(&options);
@@ -177,8 +177,7 @@ fn serve(listener: TcpListener, mut routes: Vec<(&'static str, u16, Vec<u8>)>) -
 
 #[test]
 fn check_and_save_read_a_consul_cluster() {
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
+    let agent = Agent::dev_in_catalog();
     let archive = run(agent.address(), &["snapshot", "save", "-format=consul", "-"]).stdout;
     let ok = |path, body: Value| (path, 200, body.to_string().into_bytes());
     let consul = |mut routes: Vec<_>| {

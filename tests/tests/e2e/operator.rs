@@ -3,21 +3,13 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::path::Path;
-use std::process::Command;
 
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use lictor_tests::agent::Signal;
-use lictor_tests::{Agent, binary, require_full_size};
+use lictor_tests::{Agent, require_full_size};
 use serde_json::{Value, json};
-
-/// Starts a dev agent and waits until it accepts writes.
-fn dev() -> Agent {
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
-    agent
-}
 
 /// Starts a server with a data directory and waits until it accepts writes.
 fn server(directory: &Path) -> Agent {
@@ -46,8 +38,7 @@ fn restore(agent: &Agent, archive: &[u8]) {
 
 /// Runs a command against an agent. Returns the exit status, standard output and standard error.
 pub(crate) fn run(agent: &Agent, args: &[&str]) -> (i32, String, String) {
-    let mut command = Command::new(binary::lictor());
-    let output = command.args(args).env("CONSUL_HTTP_ADDR", agent.address().to_string()).output().unwrap();
+    let output = agent.command(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
@@ -100,7 +91,7 @@ fn highest_index(dump: &str) -> u64 {
 
 #[test]
 fn restoring_a_clusters_own_snapshot_wakes_blocking_queries() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     agent.put("/v1/kv/a", b"before");
     let archive = save(&agent);
     agent.put("/v1/kv/a", b"after");
@@ -115,7 +106,7 @@ fn restoring_a_clusters_own_snapshot_wakes_blocking_queries() {
 
 #[test]
 fn a_damaged_archive_is_refused_and_changes_nothing() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     for n in 0..50 {
         agent.put(&format!("/v1/kv/k/{n}"), format!("value {n}").as_bytes());
     }
@@ -209,7 +200,7 @@ fn peak_memory(agent: &Agent) -> u64 {
 
 #[test]
 fn the_commands_save_inspect_and_restore() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let files = tempfile::tempdir().unwrap();
     let path = |name: &str| files.path().join(name).display().to_string();
     agent.put("/v1/kv/a", b"before");
@@ -245,12 +236,11 @@ fn the_commands_save_inspect_and_restore() {
 
 #[test]
 fn a_snapshot_is_restored_from_standard_input() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     agent.put("/v1/kv/a", b"before");
     let archive = save(&agent);
     agent.put("/v1/kv/a", b"after");
-    let mut command = Command::new(binary::lictor());
-    command.args(["snapshot", "restore", "-"]).env("CONSUL_HTTP_ADDR", agent.address().to_string());
+    let mut command = agent.command(&["snapshot", "restore", "-"]);
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), archive).unwrap();
     let output = command.stdin(file.reopen().unwrap()).output().unwrap();
@@ -260,7 +250,7 @@ fn a_snapshot_is_restored_from_standard_input() {
 
 #[test]
 fn raft_peers_are_listed_and_invalid_removals_are_rejected() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let configuration = agent.get("/v1/operator/raft/configuration").json();
     let server = &configuration["Servers"][0];
     assert_eq!((&server["Leader"], &server["Voter"]), (&json!(true), &json!(true)));
@@ -298,7 +288,7 @@ fn raft_peers_are_listed_and_invalid_removals_are_rejected() {
 
 #[test]
 fn autopilot_is_configurable_and_reports_server_health() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let target = "/v1/operator/autopilot/configuration";
     let defaults = agent.get(target).json();
     assert_eq!((&defaults["MaxTrailingLogs"], &defaults["LastContactThreshold"]), (&json!(250), &json!("200ms")));
@@ -337,7 +327,7 @@ fn autopilot_is_configurable_and_reports_server_health() {
 
 #[test]
 fn info_shows_the_agents_statistics() {
-    let agent = dev();
+    let agent = Agent::dev_in_catalog();
     let (status, shown, _) = run(&agent, &["info"]);
     assert_eq!(status, 0);
     assert!(shown.contains("\nraft:\n\tapplied_index = ") && shown.contains("\n\tleader = true\n"), "{shown}");
@@ -347,8 +337,7 @@ fn info_shows_the_agents_statistics() {
 
 #[test]
 fn autopilot_reports_the_versions_of_each_server() {
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
+    let agent = Agent::dev_in_catalog();
     let own = agent.get("/v1/agent/self").json();
     let health = agent.get("/v1/operator/autopilot/health").json();
     let state = agent.get("/v1/operator/autopilot/state").json();

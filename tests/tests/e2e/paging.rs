@@ -13,7 +13,6 @@ use lictor_tests::agent::server_options;
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
-use super::expiry::dev;
 use super::operator::run;
 
 /// Follows the continuation markers, and returns the names on each page.
@@ -31,7 +30,7 @@ fn pages(agent: &Agent, listing: &str) -> Value {
 
 #[test]
 fn pages_list_each_key_exactly_once() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     for key in ["p/a%26%2B%20", "p/b/1", "p/b/2", "p/c%FF", "p/d", "q"] {
         agent.put(&format!("/v1/kv/{key}"), b"x");
     }
@@ -69,7 +68,7 @@ fn unreadable_keys_are_hidden_and_do_not_end_a_listing() {
 
 #[test]
 fn an_export_of_several_pages_is_complete() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     (0..5).for_each(|number| agent.put(&format!("/v1/kv/big/{number}"), &vec![b'x'; 400 << 10]));
     assert_eq!(pages(&agent, "/v1/kv/big/?recurse&limit=100").as_array().unwrap().len(), 3);
     let (status, output, errors) = run(&agent, &["kv", "export", "big/"]);
@@ -96,7 +95,7 @@ fn export(agent: &Agent, args: &[&str]) -> Vec<Value> {
 
 #[test]
 fn an_export_never_splits_a_transaction() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     (0..5).for_each(|number| agent.put(&format!("/v1/kv/bank/m{number}"), &vec![b'x'; 400 << 10]));
     set_all(&agent, &["bank/a", "bank/z"], b"0");
     let is_done = AtomicBool::new(false);
@@ -162,7 +161,7 @@ fn an_export_of_a_large_busy_tree_prints_nothing_unless_changes_are_allowed() {
 
 #[test]
 fn keys_that_do_not_fit_into_a_url_are_exported_and_imported() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     let keys: Vec<String> = (0..6).map(|number| format!("k/{}{number}", "é".repeat(30_000))).collect();
     for key in &keys {
         set_all(&agent, &[key], &vec![b'x'; 200 << 10]);
@@ -180,7 +179,7 @@ fn keys_that_do_not_fit_into_a_url_are_exported_and_imported() {
 
 #[test]
 fn keys_are_recovered_from_a_snapshot_of_either_format() {
-    let agent = dev();
+    let agent = Agent::dev_with_leader();
     for key in ["app/a?flags=7", "app/b%FF", "other"] {
         agent.put(&format!("/v1/kv/{key}"), b"x");
     }

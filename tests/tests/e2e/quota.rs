@@ -1,18 +1,10 @@
 //! Tests the quota for stored data, from the setting to the operator's commands.
 
 use std::fs;
-use std::process::Command;
 
 use lictor_tests::cluster::{client, joining, server_of};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, until};
 use serde_json::json;
-
-/// Runs a command, and returns whether it succeeded, with all of its output.
-fn lictor(agent: &Agent, args: &[&str]) -> (bool, String) {
-    let address = agent.address().to_string();
-    let output = Command::new(binary::lictor()).env("CONSUL_HTTP_ADDR", address).args(args).output().unwrap();
-    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
 
 #[test]
 fn full_store_refuses_writes_and_shows_what_to_delete() {
@@ -34,24 +26,24 @@ fn full_store_refuses_writes_and_shows_what_to_delete() {
     assert_eq!(refusal.status, 507);
     assert!(refusal.text().contains("the quota of 1048576 bytes"), "{}", refusal.text());
 
-    until("the status warns", || lictor(&agent, &["status"]).1.contains("has reached its quota").then_some(()));
-    assert!(!lictor(&agent, &["status"]).1.contains("Writes work"));
-    let (_, report) = lictor(&agent, &["operator", "storage"]);
+    until("the status warns", || agent.run(&["status"]).1.contains("has reached its quota").then_some(()));
+    assert!(!agent.run(&["status"]).1.contains("Writes work"));
+    let (_, report) = agent.run(&["operator", "storage"]);
     assert!(report.contains("% of the quota of 1.0 MiB"), "{report}");
     assert!(report.find("app/").unwrap() < report.find("prod/").unwrap(), "{report}");
     let report = agent.get("/v1/operator/storage?prefix=app/").json();
     assert_eq!(report["Prefixes"][0]["Prefix"], "app/logs/");
     assert_eq!(report["Prefixes"][0]["Keys"], 31);
 
-    assert!(lictor(&agent, &["snapshot", "save", &backup]).0);
+    assert!(agent.run(&["snapshot", "save", &backup]).0);
     assert_eq!(agent.ask("DELETE", "/v1/kv/app/?recurse", b"").status, 200);
     assert_eq!(write(0).status, 200);
 
     set_quota(1 << 19).unwrap();
-    assert!(lictor(&server, &["reload"]).0);
-    let (is_restored, output) = lictor(&agent, &["snapshot", "restore", &backup]);
+    assert!(server.run(&["reload"]).0);
+    let (is_restored, output) = agent.run(&["snapshot", "restore", &backup]);
     assert!(!is_restored && output.contains("-force"), "{output}");
     assert_eq!(agent.get("/v1/kv/app/logs/1").status, 404);
-    assert!(lictor(&agent, &["snapshot", "restore", "-force", &backup]).0);
+    assert!(agent.run(&["snapshot", "restore", "-force", &backup]).0);
     assert_eq!(agent.get("/v1/kv/app/logs/1").status, 200);
 }

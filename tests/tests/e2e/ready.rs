@@ -13,12 +13,11 @@ use lictor_tests::{Agent, sweep, uninterrupted, until};
 use serde_json::json;
 
 use super::acl::configured;
-use super::audit::lictor;
 use super::dns;
 use super::replace::assert_no_write_lost;
 
 pub(super) fn wait_until_ready(agent: &Agent) {
-    assert_eq!(lictor(agent, &["ready", "-wait=90s"]), (true, "Ready\n".to_owned()));
+    assert_eq!(agent.run(&["ready", "-wait=90s"]), (true, "Ready\n".to_owned()));
 }
 
 #[test]
@@ -33,7 +32,7 @@ fn probe_follows_the_quorum_and_ignores_tokens_and_rate_limits() {
     let assert_not_ready = |agent: &Agent| {
         let answer = agent.get("/v1/agent/ready");
         assert_eq!(answer.status, 503);
-        assert_eq!(lictor(agent, &["ready", "-wait=100ms"]), (false, format!("Not ready: {}", answer.text())));
+        assert_eq!(agent.run(&["ready", "-wait=100ms"]), (false, format!("Not ready: {}", answer.text())));
         assert!(!agent.output().contains("agent/ready"), "a failed probe is not logged");
     };
     let other = start(client("c1", directory));
@@ -48,7 +47,7 @@ fn probe_follows_the_quorum_and_ignores_tokens_and_rate_limits() {
     assert_eq!(first.ask("PUT", "/v1/agent/ready", b"").status, 405);
 
     second.signal(Signal::STOP);
-    let (is_ready, output) = lictor(&second, &["ready"]);
+    let (is_ready, output) = second.run(&["ready"]);
     assert!(!is_ready && output.contains("timeout"), "{output}");
     until("the quorum is lost", || (first.get("/v1/agent/ready").status == 503).then_some(()));
 }

@@ -63,8 +63,7 @@ fn recovery_needs_the_servers_own_id_and_the_command_writes_it() {
 
 #[test]
 fn abandoned_or_superseded_restore_has_no_effect() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let saved = agent.get("/v1/snapshot");
     let target = format!("/v1/snapshot?generation={}", saved.header("x-consul-index").unwrap());
     assert_eq!(agent.ask("PUT", &target, &saved.body).status, 200);

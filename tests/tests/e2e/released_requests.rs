@@ -1,10 +1,8 @@
 //! Tests requests that programs for earlier releases send, at a client agent.
 
-use std::process::Command;
-
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining, server_of};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, until};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured};
@@ -77,9 +75,8 @@ fn tokens_are_expanded_and_selected_by_service_and_by_a_prefix_of_their_policy()
 
     let read_only = "/v1/acl/policy/name/builtin/global-read-only";
     until("both built-in policies exist", || (ask(&agent, ROOT, "GET", read_only, "").status == 200).then_some(()));
-    let mut command = Command::new(binary::lictor());
-    command.env("CONSUL_HTTP_ADDR", agent.address().to_string()).env("CONSUL_HTTP_TOKEN", ROOT);
-    let output = command.args(["acl", "token", "create", "-policy-id=00000000"]).output().unwrap();
+    let mut command = agent.command(&["acl", "token", "create", "-policy-id=00000000"]);
+    let output = command.env("CONSUL_HTTP_TOKEN", ROOT).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("global-management"), "{output:?}");
 }
 

@@ -154,7 +154,7 @@ fn changed_files_are_reloaded_automatically_and_a_broken_one_changes_nothing() {
     };
     wait_for_rack("1");
     fs::write(&running.file, "{").unwrap();
-    until("the error is logged", || running.agent.output().contains("reload failed").then_some(()));
+    running.agent.wait_for_output("reload failed");
     wait_for_rack("1");
     fs::write(&running.file, config("2").to_string()).unwrap();
     wait_for_rack("2");
@@ -167,7 +167,7 @@ fn output_of_a_watch_handler_goes_through_the_log() {
     running.reload(&json!({ "watches": [watch] }));
     for words in ["plain words", "more words"] {
         let line = format!("[INFO] watch: handler output: {words}");
-        until("the output is logged", || running.agent.output().contains(&line).then_some(()));
+        running.agent.wait_for_output(&line);
     }
 }
 
@@ -179,7 +179,7 @@ fn token_in_the_environment_applies_only_to_watches() {
     let mut command = Command::new("env");
     command.arg(format!("CONSUL_HTTP_TOKEN={ROOT}"));
     let agent = Agent::start_by(command, &["-dev", &acl, watch]);
-    until("the services", || agent.output().contains("handler output: {\"consul\"").then_some(()));
+    agent.wait_for_output("handler output: {\"consul\"");
     assert_eq!(agent.get("/v1/catalog/services").json(), json!({}));
 }
 
@@ -190,7 +190,7 @@ fn watch_without_a_token_follows_the_default_token() {
         json!({ "acl": acl, "watches": [{ "type": "services", "handler": "tr -d ' \\n'" }] })
     };
     let running = Configured::start(&config(""));
-    let wait_for = |text: &str| until(text, || running.agent.output().contains(text).then_some(()));
+    let wait_for = |text: &str| running.agent.wait_for_output(text);
     wait_for("handler output: {}");
     running.reload(&config(ROOT));
     wait_for("handler output: {\"consul\"");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::{client, joining, server_of, status, wait_for_members, wait_for_voters};
 use lictor_tests::load::{Load, Written};
-use lictor_tests::{Agent, binary, sweep, until};
+use lictor_tests::{Agent, sweep, until};
 
 /// A way to make a server leave the cluster permanently.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +27,7 @@ impl LeaveMethod {
         match self {
             Self::Terminate => server.signal(Signal::TERM),
             Self::Command => {
-                let mut leave = Command::new(binary::lictor());
-                let left = leave.arg("leave").env("CONSUL_HTTP_ADDR", server.address().to_string()).output().unwrap();
+                let left = server.command(&["leave"]).output().unwrap();
                 assert!(left.status.success(), "{left:?}");
             }
             Self::Http => assert_eq!(server.ask("PUT", "/v1/agent/leave", b"").status, 200),

@@ -90,7 +90,7 @@ fn mistakes_are_reported_without_secrets() {
     let answer = agent.ask("POST", "/v1/acl/login", swapped.as_bytes());
     assert!(answer.text().contains(r#"auth method "***" not found"#), "{answer:?}");
     agent.get(&format!("/v1/acl/auth-method/{token}"));
-    until("the request is logged", || agent.output().contains("auth-method/***").then_some(()));
+    agent.wait_for_output("auth-method/***");
     assert!(!agent.output().contains(token.rsplit('.').next().unwrap()));
 }
 
@@ -115,7 +115,7 @@ fn local_token_of_another_datacenter_is_not_revoked_silently() {
         wait_for_tokens(&agent);
         agent
     };
-    let run = |agent: &Agent, line: &str| lictor(agent, directory.path(), &line.split(' ').collect::<Vec<_>>());
+    let run = |agent: &Agent, line: &str| agent.run(directory.path(), &line.split(' ').collect::<Vec<_>>());
     let primary = start(1);
     // With one datacenter, an unknown token does not exist, so scripts can repeat a deletion.
     run(&primary, "acl token delete -id=11111111-2222-3333-4444-555555555555").unwrap();
@@ -139,6 +139,6 @@ fn local_token_of_another_datacenter_is_not_revoked_silently() {
         ask(&primary, ROOT, "PUT", "/v1/acl/token", "{}");
         (read() == 403).then_some(())
     });
-    let (is_healthy, status) = super::audit::lictor(&secondary, &["status", &format!("-token={ROOT}")]);
+    let (is_healthy, status) = secondary.run(&["status", &format!("-token={ROOT}")]);
     assert!(!is_healthy && status.contains("DEGRADED") && status.contains("refused"), "{status}");
 }

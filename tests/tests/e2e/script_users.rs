@@ -71,8 +71,7 @@ fn development_mode_runs_commands_only_if_they_are_enabled() {
     let marker = directory.path().join("ran");
     let job = json!({ "Args": ["touch", marker], "Wait": "20s" }).to_string();
 
-    let agent = Agent::dev();
-    agent.wait_for_catalog("");
+    let agent = Agent::dev_in_catalog();
     assert!(!register(&agent, &service("web", &marker)));
     let refused = agent.ask("PUT", "/v1/exec", job.as_bytes());
     assert!(refused.status == 403 && refused.text().contains("disable_remote_exec"), "{refused:?}");

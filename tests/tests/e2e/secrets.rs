@@ -59,7 +59,7 @@ fn variables_override_files_and_reach_no_child_or_output() {
     fs::remove_file(path("token")).unwrap();
     reload(&agent);
     assert_eq!(write(), 200);
-    until("the agent warns", || agent.output().contains("The previous value stays in use").then_some(()));
+    agent.wait_for_output("The previous value stays in use");
     fs::write(path("token"), "another").unwrap();
     reload(&agent);
     assert_eq!(write(), 403);

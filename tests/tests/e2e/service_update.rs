@@ -14,8 +14,7 @@ fn update(agent: &Agent, id: &str, body: &Value) -> (u16, String) {
 
 #[test]
 fn update_changes_only_what_it_names() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let web = json!({
         "Name": "web", "ID": "a/web", "Port": 80, "Tags": ["old", "kept"], "Meta": { "old": "1", "kept": "2" },
         "Weights": { "Passing": 3, "Warning": 2 }, "Check": { "TTL": "1h", "Status": "warning" },

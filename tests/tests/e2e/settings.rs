@@ -58,7 +58,7 @@ fn status_error(agent: &Agent) -> String {
 
 /// Asserts that `lictor status` reports the servers' health, and names the limit that hides the services.
 fn assert_status_names(agent: &Agent, limit: &str) {
-    let (_, said) = super::audit::lictor(agent, &["status"]);
+    let (_, said) = agent.run(&["status"]);
     assert!(["SERVER ", "services is unknown", limit].iter().all(|text| said.contains(text)), "{said}");
 }
 
@@ -290,7 +290,7 @@ fn syslog_gets_the_log_and_never_blocks_the_agent() {
     let path = directory.path().join("syslog.sock");
     let config = json!({ "syslog_facility": "local3", "syslog_socket": path, "log_level": "debug" });
     let agent = server(directory.path(), &config, &["-syslog"]);
-    until("the missing daemon is reported", || agent.output().contains("cannot send the log to syslog").then_some(()));
+    agent.wait_for_output("cannot send the log to syslog");
     assert_eq!(agent.get("/v1/agent/self").json()["Config"]["EnableSyslog"], true);
 
     // Each request is logged and the socket is not read, so its queue fills up.

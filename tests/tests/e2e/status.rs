@@ -30,8 +30,7 @@ fn wait_for(agent: &Agent, token: &str, code: i32, texts: &[&str]) {
 
 #[test]
 fn critical_node_makes_its_services_critical() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     let node = r#"{"Node": "far away", "Address": "192.0.2.1", "Service": {"Service": "db"},
         "Check": {"Name": "disk", "Status": "critical", "Output": "it is full"}}"#;
     agent.put("/v1/catalog/register", node.as_bytes());

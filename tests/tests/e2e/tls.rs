@@ -128,7 +128,7 @@ fn https_serves_verifying_clients_and_explains_failures() {
     let no_tls = refused(&format!("https://{}", agent.address()), &[&ca]);
     assert!(no_tls.contains("does not use TLS on this port"), "{no_tls}");
     for why in ["it does not trust the CA that signed our certificate", "the client did not use TLS"] {
-        until(why, || agent.output().contains(why).then_some(()));
+        agent.wait_for_output(why);
     }
 }
 
@@ -201,7 +201,7 @@ fn verify_incoming_https_requires_a_client_certificate() {
     let foreign = get(Some(&other));
     assert!(foreign.contains("does not trust the CA that signed our certificate"), "{foreign}");
     for why in ["the peer did not present a certificate", "the certificate is signed by an unknown authority"] {
-        until(why, || agent.output().contains(why).then_some(()));
+        agent.wait_for_output(why);
     }
     for verifies in [false, true] {
         let settings = json!({ "verify_incoming_https": verifies });
@@ -239,13 +239,13 @@ fn certificates_are_reloaded_without_dropping_connections() {
     }
     agent.signal(Signal::HUP);
     until("the new certificate is used", || is_accepted(&new).then_some(()));
-    until("the old connection goes on", || monitor.output().contains("configuration reloaded").then_some(()));
+    monitor.wait_for_output("configuration reloaded");
 
     // Reloading a damaged file keeps the current certificate.
     fs::write(old.path("dc1-server-consul-0.pem"), "-----BEGIN CERTIFICATE-----\n").unwrap();
     agent.signal(Signal::HUP);
     let why = "dc1-server-consul-0.pem: the file is incomplete";
-    until(why, || agent.output().contains(why).then_some(()));
+    agent.wait_for_output(why);
     assert!(is_accepted(&new));
 }
 
@@ -364,7 +364,7 @@ fn agents_with_certificates_form_a_cluster_and_others_are_refused() {
         (told(&first) || told(&second)).then_some(())
     });
     let why = "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)";
-    until(why, || outsider.output().contains(why).then_some(()));
+    outsider.wait_for_output(why);
 }
 
 #[test]

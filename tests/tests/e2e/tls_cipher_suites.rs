@@ -53,7 +53,7 @@ fn reload_and_validate_warn_of_suites_that_cannot_be_used() {
     assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").text(), "");
     let validated = told(&lictor("", &["validate", &authority.text("agent.json")]).output().unwrap());
     for warning in warnings {
-        until(warning, || agent.output().contains(warning).then_some(()));
+        agent.wait_for_output(warning);
         assert!(validated.contains(warning), "{validated}");
     }
 }
@@ -70,7 +70,7 @@ fn agents_need_a_suite_in_common() {
     let mut options = cluster::joining(cluster::client("c", directory.path()), &server);
     options.push(configure("c.json", "TLS_AES_256_GCM_SHA384"));
     let client = Agent::start(&options);
-    until("the client agent is refused", || server.output().contains("supported by both sides").then_some(()));
+    server.wait_for_output("supported by both sides");
     configure("c.json", "TLS_AES_256_GCM_SHA384,TLS_AES_128_GCM_SHA256");
     assert_eq!(client.ask("PUT", "/v1/agent/reload", b"").text(), "");
     until("a write succeeds", || (client.ask("PUT", "/v1/kv/a", b"1").status == 200).then_some(()));

@@ -180,7 +180,7 @@ fn content_path_that_would_hide_the_api_only_warns() {
         let agent = Agent::start(&["-dev", &format!("-ui-content-path={path}")]);
         agent.wait_for_leader();
         assert_eq!(agent.get("/ui/dc1/kv/").status, 200);
-        until("the warning", || agent.output().contains("would hide the API").then_some(()));
+        agent.wait_for_output("would hide the API");
     }
 }
 

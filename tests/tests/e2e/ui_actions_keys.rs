@@ -150,8 +150,7 @@ fn folder_tools_are_limited_by_the_token() {
 
 #[test]
 fn import_preview_warns_of_lost_ttls_duplicates_and_odd_keys() {
-    let agent = Agent::dev();
-    agent.wait_for_leader();
+    let agent = Agent::dev_with_leader();
     agent.put("/v1/kv/a", b"x");
     let preview =
         post(&agent, "keys/import", "Accept: text/html", r#"data=[{"key":"a"},{"key":"a"},{"key":"b/../c"}]"#);

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
+use lictor_tests::Agent;
 use lictor_tests::agent::Process;
 use lictor_tests::binary::lictor;
 use lictor_tests::browser::{Browser, Tab};
-use lictor_tests::{Agent, until};
 use serde_json::json;
 
 use crate::ui::{GUARDED, ROOT, register};
@@ -31,7 +31,7 @@ fn start(browser: &Browser, directory: &Path, options: &[&str]) -> (Agent, Proce
     let mut node = browser.namespace().command("node");
     node.args([concat!(env!("CARGO_MANIFEST_DIR"), "/browser/proxies.js"), "8500"]).args([certificate, key]);
     let proxies = Process::run(node);
-    until("the proxies listen", || proxies.output().contains("listening").then_some(()));
+    proxies.wait_for_output("listening");
     (agent, proxies)
 }
 
@@ -63,7 +63,7 @@ fn https_proxy_works_while_rebound_names_and_other_sites_are_refused() {
         assert_eq!(rebound.evaluate(&format!("fetch('/v1/kv/a', {options}).then((it) => it.status)")), 403);
     }
     assert_eq!(rebound.evaluate(&format!("fetch('{PREFIX}dc1/kv/').then((it) => it.status)")), 403);
-    until("the name in the log", || agent.output().contains(r#"the host "rebound.test""#).then_some(()));
+    agent.wait_for_output(r#"the host "rebound.test""#);
     open("https://rebound.test:8501/ui/").wait_for_text("body", "http_allowed_hosts");
 
     let write = json!({ "method": "POST", "mode": "no-cors", "body": r#"{"Service": {"Service": "web"}}"# });

@@ -11,7 +11,7 @@ use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, configured};
-use super::audit::{PROMETHEUS, lictor, metric, wait_for_status};
+use super::audit::{PROMETHEUS, metric, wait_for_status};
 use super::tls::Authority;
 
 const FAST_WAN: &str = r#"-hcl=gossip_wan { probe_interval = "300ms" probe_timeout = "200ms" suspicion_mult = 2 }"#;
@@ -62,11 +62,11 @@ fn expiring_and_refused_certificate_shows_until_it_is_replaced() {
     wait_for_status(&server, "dc1: DEGRADED. A certificate must be replaced now.");
 
     issue(&authority, 385);
-    assert!(lictor(&server, &["validate", &authority.text("s.json")]).1.contains("expires in 20 days"));
+    assert!(server.run(&["validate", &authority.text("s.json")]).1.contains("expires in 20 days"));
     server.signal(Signal::HUP);
     wait_for_both(&other, "dc1", "The TLS certificate of s1 expires in 20 days.");
     wait_for_status(&other, "dc1: HEALTHY");
-    until("the expiry is logged", || server.output().contains("of this agent expires in 20 days").then_some(()));
+    server.wait_for_output("of this agent expires in 20 days");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn failing_audit_log_and_counts_agree_at_another_agent() {
         wait_for_both(&other, "dc1", text);
     }
     wait_for_both(&server, "dc1", "audit log is failing: cannot open");
-    let (is_healthy, shown) = lictor(&other, &["status", "-format=json"]);
+    let (is_healthy, shown) = other.run(&["status", "-format=json"]);
     let shown: Value = serde_json::from_str(&shown).unwrap();
     assert!(!is_healthy && shown["Warnings"][0]["Kind"] == "audit" && shown["ServiceStates"]["down"] == 1, "{shown}");
     fs::create_dir(logs).unwrap();
@@ -124,7 +124,7 @@ fn follower_without_a_replication_token_shows_until_it_gets_one() {
     let directory = directory.path();
     let (primary, secondary) = start_datacenters(directory);
     // The follower must stay a non-voter. As the leader, it would report a frozen replica instead.
-    assert!(lictor(&secondary, &["operator", "autopilot", "set-config", "-server-stabilization-time=1h"]).0);
+    assert!(secondary.run(&["operator", "autopilot", "set-config", "-server-stabilization-time=1h"]).0);
     let options = with_acl(directory, joining(client("f", directory), &secondary), &json!({}));
     let more = ["-server", "-datacenter=dc2", "-serf-wan-port=0", &join_wan(&primary)];
     let follower = start(options, &more);
@@ -152,7 +152,7 @@ fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
     wait_for_both(&other, "dc1", "Datacenter dc2 is unreachable from p.");
     assert!(primary.get("/ui/dc2/nodes").status >= 500, "unlike an unknown datacenter, this is a failure");
     wait_for_metric(&primary, "lictor_wan_unreachable_datacenters", 1.0);
-    assert!(lictor(&primary, &["force-leave", "s.dc2"]).0);
+    assert!(primary.run(&["force-leave", "s.dc2"]).0);
     wait_for_metric(&primary, "lictor_wan_unreachable_datacenters", 0.0);
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use lictor_tests::{Agent, until};
+use lictor_tests::Agent;
 use serde_json::json;
 
 use super::{Authority, https_port, lictor};
@@ -68,7 +68,7 @@ fn agent_and_commands_accept_files_and_subdirectories_as_ca_path() {
 
     copy_ca(&other, &own.path("cas/other.pem"));
     assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
-    until("the warning", || agent.output().contains("skips those in its subdirectories").then_some(()));
+    agent.wait_for_output("skips those in its subdirectories");
     assert!(succeeds(&agent, &other, &trusting) && !succeeds(&agent, &own, &trusting));
 
     fs::remove_file(own.path("cas/other.pem")).unwrap();

@@ -53,10 +53,6 @@ impl Site {
     }
 }
 
-fn wait_for_line(agent: &Agent, line: &str) {
-    until(line, || agent.output().contains(line).then_some(()));
-}
-
 fn wait_for_write(agent: &Agent, target: &str) {
     until("a write succeeds", || (agent.ask("PUT", target, SECRET.as_bytes()).status == 200).then_some(()));
 }
@@ -72,8 +68,8 @@ fn server_with_a_client_certificate_is_refused_until_it_gets_a_servers() {
     wait_for_write(&first, "/v1/kv/a");
     let unverified = json!({ "verify_server_hostname": false });
     let second = Agent::start(&cluster::joining(site.options("s2", Some(0), CLIENT, &unverified), &first));
-    wait_for_line(&first, "not adding server \"s2\"");
-    wait_for_line(&second, REFUSED);
+    first.wait_for_output("not adding server \"s2\"");
+    second.wait_for_output(REFUSED);
     wait_for_status(&first, &format!("s2 {REFUSED}"));
     let client = Agent::start(&cluster::joining(site.options("c", None, CLIENT, &json!({})), &second));
     site.wait_for_decision("c");
@@ -95,7 +91,7 @@ fn explicit_false_lets_a_server_without_the_name_join() {
     let second = cluster::joining(site.options("s2", Some(0), CLIENT, &json!({})), &first);
     site.wait_for_decision("s1");
     let second = Agent::start(&second);
-    wait_for_line(&second, REFUSED);
+    second.wait_for_output(REFUSED);
 
     for (name, certificate, agent) in [("s2", CLIENT, &second), ("s1", SERVER, &first)] {
         site.configure(name, certificate, &json!({ "verify_server_hostname": false }));
@@ -174,7 +170,7 @@ fn upgraded_cluster_refuses_an_old_server_with_a_client_certificate_and_can_be_r
     let server = start(binary::lictor());
     let old = cluster::joining(site.options("s2", Some(0), CLIENT, &json!({})), &server);
     let old = Agent::start_build(&released, &old);
-    wait_for_line(&server, "not for server.dc1.consul");
+    server.wait_for_output("not for server.dc1.consul");
     assert!(site.has_secret("s1") && !site.has_secret("s2"));
 
     old.end(Signal::KILL);
