@@ -1,4 +1,5 @@
-//! Checks that the top-level modules of every crate import each other in one direction only.
+//! Checks that the top-level modules of every crate import each other in one direction only, and that the
+//! simulator's layers keep their order.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,6 +17,16 @@ fn crate_roots() -> Vec<PathBuf> {
     let targets = metadata.split(r#""kind":[""#).skip(1).filter(|target| !target.starts_with("test"));
     let files = targets.map(|target| string_after(target, r#""src_path":""#).expect("a target has a root file"));
     files.map(|file| Path::new(&file).strip_prefix(&workspace).expect("a file of the workspace").to_owned()).collect()
+}
+
+/// The library's folders in `sim/src`. Each imports only from those before it. `commands` is a crate of its own, so the
+/// library cannot import it.
+const SIMULATOR_LAYERS: [&str; 6] = ["world", "check", "traffic", "plans", "runs", "harness"];
+
+const SIMULATOR: &str = "sim/src/lib.rs";
+
+fn read_file(file: &Path) -> Option<String> {
+    fs::read_to_string(root().join(file)).ok()
 }
 
 /// Returns the modules that `module` imports, directly or through other modules.
@@ -55,12 +66,45 @@ fn cycles(graph: &Graph) -> Vec<String> {
 fn top_level_modules_have_no_import_cycles() {
     let (mut found, mut edges) = (Vec::new(), 0);
     for file in crate_roots() {
-        let graph = graph(&file, &|file| fs::read_to_string(root().join(file)).ok());
+        // `check` is one module, whose checkers use each other.
+        let groups = SIMULATOR_LAYERS.into_iter().filter(|layer| file == Path::new(SIMULATOR) && *layer != "check");
+        let graph = graph(&file, &groups.collect::<Vec<_>>(), &read_file);
         edges += graph.values().map(|imported| imported.len()).sum::<usize>();
         found.extend(cycles(&graph).iter().map(|cycle| format!("{}: {cycle}", file.display())));
     }
     assert!(found.is_empty(), "move the shared items into a module of their own:\n\n{}\n", found.join("\n\n"));
     assert!(edges > 200, "the check sees only {edges} imports");
+}
+
+#[test]
+fn simulator_layers_import_only_earlier_layers() {
+    for entry in fs::read_dir(root().join("sim/src")).expect("the simulator's source") {
+        let name = entry.expect("a readable folder").file_name();
+        let is_known = SIMULATOR_LAYERS.iter().chain(&["commands", "lib.rs"]).any(|known| name == *known);
+        assert!(is_known, "move sim/src/{} into one of {SIMULATOR_LAYERS:?}", name.display());
+    }
+
+    let graph = graph(Path::new(SIMULATOR), &[], &read_file);
+    for (at, layer) in SIMULATOR_LAYERS.iter().enumerate() {
+        for (imported, places) in graph.get(*layer).into_iter().flatten() {
+            let is_earlier = SIMULATOR_LAYERS[..at].contains(&imported.as_str());
+            assert!(is_earlier, "sim/src/{layer} must not import {imported}: {places:#?}");
+        }
+    }
+    assert_eq!(graph.len(), SIMULATOR_LAYERS.len() - 1, "all layers but the first import another one");
+}
+
+#[test]
+fn cycle_within_a_group_is_reported() {
+    let files = [
+        ("src/lib.rs", "mod group; pub use group::b::B;"),
+        ("src/group/mod.rs", "pub mod a; pub mod b;"),
+        ("src/group/a.rs", "use crate::B;"),
+        ("src/group/b.rs", "use crate::group::a::A;"),
+    ];
+    let read = |file: &Path| files.iter().find(|(name, _)| file == Path::new(name)).map(|(_, text)| (*text).to_owned());
+    let report = "cycle between a, b\n  a -> b: src/group/a.rs:1\n  b -> a: src/group/b.rs:1";
+    assert_eq!(cycles(&graph(Path::new("src/lib.rs"), &["group"], &read)), [report]);
 }
 
 /// Builds a small example crate and returns its import cycles. `code` is the source of module `a`, and `inner` is the
@@ -74,7 +118,7 @@ fn cycles_with(code: &str, inner: &str) -> Vec<String> {
         ("src/c.rs", ""),
     ];
     let read = |file: &Path| files.iter().find(|(name, _)| file == Path::new(name)).map(|(_, text)| (*text).to_owned());
-    cycles(&graph(Path::new("src/lib.rs"), &read))
+    cycles(&graph(Path::new("src/lib.rs"), &[], &read))
 }
 
 #[test]

@@ -15,8 +15,9 @@ use crate::tokens::{Token, tokenize};
 pub(crate) type Graph = BTreeMap<String, BTreeMap<String, Vec<String>>>;
 
 /// Scans the crate whose root file is `root`. `read` returns the text of a file, or `None` if the file does not exist.
-pub(crate) fn graph(root: &Path, read: &dyn Fn(&Path) -> Option<String>) -> Graph {
-    let mut scanner = Scanner { read, names: BTreeMap::new(), paths: Vec::new(), declared: BTreeSet::new() };
+/// The submodules of the modules in `groups` count as top-level modules.
+pub(crate) fn graph(root: &Path, groups: &[&str], read: &dyn Fn(&Path) -> Option<String>) -> Graph {
+    let mut scanner = Scanner { read, groups, names: BTreeMap::new(), paths: Vec::new(), declared: BTreeSet::new() };
     scanner.scan_file(root, root.parent().expect("a file is in a directory"), &[]);
     let mut graph = Graph::new();
     for path in &scanner.paths {
@@ -60,6 +61,7 @@ enum Binding {
 
 struct Scanner<'a> {
     read: &'a dyn Fn(&Path) -> Option<String>,
+    groups: &'a [&'a str],
     names: BTreeMap<String, Binding>,
     paths: Vec<UsedPath>,
     /// The declared items, as pairs of a top-level module and an item name. They are used to resolve glob re-exports.
@@ -93,6 +95,10 @@ impl Scanner<'_> {
                     if let Some(top) = module.first() {
                         self.names.entry(name.to_owned()).or_insert_with(|| Binding::Module(top.clone()));
                     }
+                }
+                ["mod", name, ";", ..] if module.is_empty() && self.groups.contains(&name) => {
+                    let below = directory.join(name);
+                    self.scan_file(&self.file_of(&below), &below, module);
                 }
                 ["mod", name, end @ (";" | "{"), ..] => {
                     let (inner, below) = ([module, &[name.to_owned()]].concat(), directory.join(name));
@@ -136,7 +142,11 @@ impl Scanner<'_> {
     }
 
     /// Records a path. If the path is part of a `use`, also records the name that it binds.
-    fn record(&mut self, path: UsedPath, binds: Option<String>) {
+    fn record(&mut self, mut path: UsedPath, binds: Option<String>) {
+        let group = path.name_in_root().filter(|name| self.groups.contains(&name.as_str()));
+        if let Some(at) = path.segments.iter().position(|segment| Some(segment) == group) {
+            path.segments.remove(at);
+        }
         match (binds, path.module.first()) {
             (Some(name), Some(top)) => {
                 self.declared.insert((top.clone(), name));
