@@ -17,6 +17,8 @@ mod entry;
 mod names;
 mod objects;
 mod redaction;
+#[cfg(test)]
+mod tests;
 
 pub use accessors::Accessors;
 pub use backlog::{Backlog, Health, REFUSED};
