@@ -1,30 +1,34 @@
 //! Choices that are always valid, but that production never makes. Simulations enable them to exercise rare states.
 
+use crate::described::described_enum;
 use crate::rng::Rng;
 
-/// A place at which a state machine can make a rare choice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Choice {
-    /// A voter denies a pre-vote that it could grant.
-    DenyPreVote,
-    /// A leader sends one entry per append message.
-    SingleEntry,
-    /// A leader starts a round of heartbeats early.
-    EarlyHeartbeat,
-    /// A server takes a snapshot early.
-    EarlySnapshot,
-    /// A server evicts all applied entries from memory.
-    TrimLog,
-    /// A leader publishes a view without its lease, so reads skip the fast path.
-    HideLease,
-    /// A server evaluates a blocked query although nothing has changed.
-    SpuriousWake,
-    /// A server sends a change stream's events in small batches.
-    SmallBatch,
-    /// A server sends a small reply in chunks.
-    ChunkReply,
+described_enum! {
+    /// A place at which a state machine can make a rare choice.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    #[non_exhaustive]
+    pub enum Choice {
+        /// A voter denies a pre-vote that it could grant.
+        DenyPreVote,
+        /// A leader sends one entry per message.
+        SingleEntry,
+        /// A leader sends its heartbeats early.
+        EarlyHeartbeat,
+        /// A server takes a snapshot early.
+        EarlySnapshot,
+        /// A server evicts all applied entries from memory.
+        TrimLog,
+        /// A read skips the leader's fast path.
+        /// The leader publishes a view without its lease.
+        HideLease,
+        /// A server evaluates a blocked query although nothing has changed.
+        SpuriousWake,
+        /// A change stream gets small batches.
+        SmallBatch,
+        /// A small reply travels in chunks.
+        ChunkReply,
+    }
 }
 
 impl Choice {

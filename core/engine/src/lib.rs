@@ -110,7 +110,7 @@ pub use services::{causes, check_run, dns, event, exec, registrations};
 pub use state::{prepared, snapshot, store, view, watch};
 
 #[doc(no_inline)]
-pub use lictor_base::{admission, case, duration, id, rare, reach, rng, text_file, time};
+pub use lictor_base::{admission, case, described, duration, id, rare, reach, rng, text_file, time};
 #[doc(no_inline)]
 pub use lictor_gossip::{self as gossip, coordinate};
 #[doc(no_inline)]

@@ -1,6 +1,7 @@
 //! Faults that are triggered by an agent's actions. A fault often does the most harm within a window of a few
 //! microseconds. Randomly timed faults rarely hit that window, so these faults wait for it.
 
+use lictor_core::described::described_enum;
 use lictor_core::rng::Rng;
 use serde::{Deserialize, Serialize};
 
@@ -23,18 +24,20 @@ pub(super) const MOMENTS: [Moment; 7] = [
     Moment::InstalledSnapshot,
 ];
 
-/// The fault to inject when the trigger fires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Blow {
-    /// The agent process crashes.
-    Crash,
-    /// The host loses power.
-    PowerCut,
-    /// The host is paused.
-    Pause,
-    /// The host is cut off from all others.
-    Isolation,
+described_enum! {
+    /// The fault to inject when the trigger fires.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Blow {
+        /// The agent process crashes.
+        Crash,
+        /// The host loses power.
+        PowerCut,
+        /// The host is paused.
+        Pause,
+        /// The host is isolated from all other hosts.
+        Isolation,
+    }
 }
 
 fault! {

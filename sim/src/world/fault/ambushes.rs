@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use lictor_core::api::operator::Request;
+use lictor_core::described::described_enum;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
@@ -20,23 +21,38 @@ use crate::world::kernel::rng::RngExt as _;
 use crate::world::kernel::targets::Reach;
 use crate::world::kernel::{Ask, CheckOutcome, Phase, World, log_event, log_fault};
 
-/// The fault to inject when a trigger fires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Strike {
-    Crash,
-    PowerCut,
-    PowerLoss,
-    Pause,
-    Stall,
-    Isolation,
-    Mute,
-    Deaf,
-    Backlog,
-    SlowDisk,
-    SlowJobs,
-    FullDisk,
-    Handover,
+described_enum! {
+    /// The fault to inject when a trigger fires.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub(crate) enum Strike {
+        /// The agent process crashes.
+        Crash,
+        /// The host loses power.
+        PowerCut,
+        /// All hosts lose power.
+        PowerLoss,
+        /// The host is paused.
+        Pause,
+        /// The agent's state machine stalls.
+        Stall,
+        /// The host is isolated from all other hosts.
+        Isolation,
+        /// All messages from the host are blocked.
+        Mute,
+        /// All messages to the host are blocked.
+        Deaf,
+        /// The host's messages arrive when the fault ends.
+        Backlog,
+        /// The host's syncs take 1,000 times as long.
+        SlowDisk,
+        /// The host's file tasks take 1,000 times as long.
+        SlowJobs,
+        /// The host's disk is full.
+        FullDisk,
+        /// The operator makes the host the leader.
+        Handover,
+    }
 }
 
 impl From<Blow> for Strike {

@@ -3,182 +3,74 @@
 
 use std::fmt::Write as _;
 
-use serde_json::{Map, Value};
+use lictor_core::described::Described;
+use lictor_core::rare::Choice;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 
-use super::network::Partition;
+use super::aimed::Blow;
+use super::ambushes::Strike;
+use super::disks::FileKind;
+use super::fleet::Port;
+use super::impostors::Likeness;
+use super::network::{Cut, Partition};
 use super::{Field, Kind, Needs, kinds, spelling};
 use crate::world::event_log::text::wrap;
-use crate::world::kernel::aims::Trigger;
+use crate::world::kernel::aims::{Moment, Trigger};
+use crate::world::kernel::fault::{LogPart, Return, Target};
+use crate::world::kernel::messages::{MessageType, Treatment};
+use crate::world::kernel::overload::Flood;
 
-/// The possible values of each enum-typed field, with their meanings. A test checks this table against the types.
-const CHOICES: [(&str, &[(&str, &str)]); 14] = [
-    (
-        "Target",
-        &[
-            (r#"{"host":0}"#, "the host with this name"),
-            (r#""leader""#, "the leader when the fault starts, or any host if there is no leader"),
-            (r#""follower""#, "any host that is not the leader"),
-        ],
-    ),
-    (
-        "Cut",
-        &[
-            (r#"{"halves":[0,1]}"#, "the listed hosts are separated from all other hosts, in both directions"),
-            (r#"{"one_way":[0,1]}"#, "messages from the listed hosts to the other hosts are blocked"),
-            (r#"{"alone":"leader"}"#, "the target is isolated from all other hosts"),
-            (r#"{"mute":"leader"}"#, "all messages from the target are blocked"),
-            (r#"{"deaf":"leader"}"#, "all messages to the target are blocked"),
-            (r#"{"bridge":0}"#, "the network is split into two halves, and only this host can reach both"),
-            (r#""ring""#, "the hosts form a ring, and each host can reach only its two neighbours"),
-            (r#""clients""#, "the leader is isolated from the client agents (no effect with only one server)"),
-        ],
-    ),
-    ("FileKind", &[(r#""log""#, "a segment (one file) of the raft log"), (r#""snapshot""#, "a snapshot file")]),
-    (
-        "LogPart",
-        &[
-            (r#""half""#, "the last half of the raft log"),
-            (r#""tenth""#, "the last tenth of the raft log"),
-            (r#""two_segments""#, "the log's last segment file and part of the previous one"),
-        ],
-    ),
-    (
-        "Return",
-        &[
-            (r#""same""#, "the agent rejoins with all its data"),
-            (r#""wiped""#, "the agent rejoins with an empty disk"),
-            (r#""never""#, "the agent never rejoins"),
-            (r#""dies""#, "the agent crashes while leaving, is removed with `force-leave`, and never rejoins"),
-        ],
-    ),
-    (
-        "Likeness",
-        &[
-            (r#""id""#, "the impostor has the member's node ID under a different name"),
-            (r#""name""#, "the impostor has the member's name in uppercase, with a different node ID"),
-        ],
-    ),
-    (
-        "Moment",
-        &[
-            (r#""campaigns""#, "an agent requests votes"),
-            (r#""leads""#, "an agent has become the leader"),
-            (r#""writes""#, "an agent starts writing to its raft log"),
-            (r#""confirms""#, "an agent has acknowledged a client's write request"),
-            (r#""writes_file""#, "an agent writes a file other than the log, such as a snapshot or a keyring"),
-            (r#""sends_snapshot""#, "an agent starts sending a snapshot"),
-            (r#""installed_snapshot""#, "an agent has installed a snapshot"),
-        ],
-    ),
-    (
-        "Blow",
-        &[
-            (r#""crash""#, "the agent process crashes"),
-            (r#""power_cut""#, "the host loses power"),
-            (r#""pause""#, "the host is paused"),
-            (r#""isolation""#, "the host is isolated from all other hosts"),
-        ],
-    ),
-    (
-        "Strike",
-        &[
-            (r#""crash""#, "the agent process crashes"),
-            (r#""power_cut""#, "the host loses power"),
-            (r#""power_loss""#, "all hosts lose power"),
-            (r#""pause""#, "the host is paused"),
-            (r#""stall""#, "the agent's state machine stalls"),
-            (r#""isolation""#, "the host is isolated from all other hosts"),
-            (r#""mute""#, "all messages from the host are blocked"),
-            (r#""deaf""#, "all messages to the host are blocked"),
-            (r#""backlog""#, "the host's messages arrive when the fault ends"),
-            (r#""slow_disk""#, "the host's syncs take 1,000 times as long"),
-            (r#""slow_jobs""#, "the host's file tasks take 1,000 times as long"),
-            (r#""full_disk""#, "the host's disk is full"),
-            (r#""handover""#, "the operator makes the host the leader"),
-        ],
-    ),
-    (
-        "MessageType",
-        &[
-            (r#""pre_vote""#, "the question whether a server would vote for a candidate"),
-            (r#""pre_vote_reply""#, "the answer to a pre-vote"),
-            (r#""vote""#, "a request for a vote"),
-            (r#""vote_reply""#, "a granted or denied vote"),
-            (r#""append""#, "log entries from the leader"),
-            (r#""appended""#, "the acknowledgement of log entries or of a snapshot"),
-            (r#""rejected""#, "the rejection of entries that do not follow the receiver's log"),
-            (r#""heartbeat""#, "the leader's heartbeat"),
-            (r#""heartbeat_reply""#, "the answer to a heartbeat"),
-            (r#""snapshot_chunk""#, "a part of the leader's snapshot"),
-            (r#""snapshot_chunk_reply""#, "the acknowledgement of snapshot chunks"),
-            (r#""timeout_now""#, "the leader's request to take over"),
-            (r#""forward""#, "a forwarded call"),
-            (r#""forward_reply""#, "the reply to a forwarded call, or a chunk of it"),
-            (r#""cancel_forward""#, "the cancellation of a forwarded call"),
-            (r#""leader_query""#, "a query for the leader, a probe, or a request for the chunks of a reply"),
-            (r#""leader_reply""#, "the answer to a query or a probe"),
-            (r#""bootstrap""#, "a message between the founders of a cluster"),
-            (r#""address""#, "a report of a server's address"),
-            (r#""no_space""#, "a follower's report of its full disk"),
-            (r#""exec""#, "the output of a remote command"),
-            (r#""gossip""#, "a packet or stream of the LAN pool"),
-        ],
-    ),
-    (
-        "Treatment",
-        &[
-            (r#""drop""#, "the message is lost"),
-            (r#""hold""#, "the message arrives late"),
-            (r#""repeat""#, "the message arrives on time, and again later"),
-        ],
-    ),
-    (
-        "Choice",
-        &[
-            (r#""deny_pre_vote""#, "a voter denies a pre-vote that it could grant"),
-            (r#""single_entry""#, "a leader sends one entry per message"),
-            (r#""early_heartbeat""#, "a leader sends its heartbeats early"),
-            (r#""early_snapshot""#, "a server takes a snapshot early"),
-            (r#""trim_log""#, "a server evicts all applied entries from memory"),
-            (r#""hide_lease""#, "a read skips the leader's fast path"),
-            (r#""spurious_wake""#, "a server evaluates a blocked query although nothing has changed"),
-            (r#""small_batch""#, "a change stream gets small batches"),
-            (r#""chunk_reply""#, "a small reply travels in chunks"),
-        ],
-    ),
-    (
-        "Port",
-        &[
-            (r#""gossip""#, "the host receives no gossip, but still sends it"),
-            (r#""server""#, "the host neither sends nor receives Raft messages and calls"),
-        ],
-    ),
-    (
-        "Flood",
-        &[
-            (r#""keys""#, "keys with large values"),
-            (r#""sessions""#, "sessions without a TTL"),
-            (r#""services""#, "service instances in the catalog"),
-            (r#""denied""#, "keys, without a valid token"),
-        ],
-    ),
-];
+/// The values that a type of field can have.
+struct Choices {
+    of_type: &'static str,
+    /// Each value in its serde form, with its meaning.
+    values: Vec<(Value, String)>,
+}
 
-/// Returns the possible values of each enum-typed field, including the types that extend one of [`CHOICES`].
-fn choices() -> Vec<(&'static str, Vec<(String, &'static str)>)> {
-    let owned = |values: &[(&str, &'static str)]| -> Vec<_> {
-        values.iter().map(|(value, meaning)| ((*value).to_owned(), *meaning)).collect()
-    };
-    let listed = |name| CHOICES.iter().filter(move |(other, _)| *other == name).flat_map(|(_, values)| owned(values));
-    let start = (r#""starts""#.to_owned(), "an agent has started");
-    let any = (r#""any_branch""#.to_owned(), "an agent takes one of the branches below, which the seed selects");
-    let branches = Trigger::branches().iter().map(|name| (format!("\"{name}\""), "an agent takes this branch"));
-    let all_hosts = ("null".to_owned(), "all hosts");
+impl Choices {
+    /// Lists the variants of an enum. The meaning of a variant is its doc comment, as a phrase.
+    fn new<T: Described + Serialize>() -> Self {
+        let phrase = |sentence: &str| sentence[..1].to_lowercase() + sentence[1..].trim_end_matches('.');
+        let values = T::variants().into_iter().map(|(value, sentence)| (json!(value), phrase(sentence)));
+        Self { of_type: T::NAME, values: values.collect() }
+    }
 
-    let mut choices: Vec<_> = CHOICES.iter().map(|(name, values)| (*name, owned(values))).collect();
-    choices.push(("Scope", listed("Target").chain([all_hosts]).collect()));
-    choices.push(("Trigger", listed("Moment").chain([start, any]).chain(branches).collect()));
-    choices
+    fn add(&mut self, value: impl Serialize, meaning: &str) {
+        self.values.push((json!(value), meaning.to_owned()));
+    }
+}
+
+/// Returns the possible values of each enum-typed field. A test fails if a type is missing.
+fn choices() -> Vec<Choices> {
+    let mut scope = Choices { of_type: "Scope", ..Choices::new::<Target>() };
+    scope.add(Value::Null, "all hosts");
+
+    let mut trigger = Choices { of_type: "Trigger", ..Choices::new::<Moment>() };
+    trigger.add(Trigger::Start, "an agent has started");
+    trigger.add(Trigger::AnyBranch, "an agent takes one of the branches below, which the seed selects");
+    for name in Trigger::branches() {
+        trigger.add(Trigger::Mark(name), "an agent takes this branch");
+    }
+
+    vec![
+        Choices::new::<Target>(),
+        Choices::new::<Cut>(),
+        Choices::new::<FileKind>(),
+        Choices::new::<LogPart>(),
+        Choices::new::<Return>(),
+        Choices::new::<Likeness>(),
+        Choices::new::<Moment>(),
+        Choices::new::<Blow>(),
+        Choices::new::<Strike>(),
+        Choices::new::<MessageType>(),
+        Choices::new::<Treatment>(),
+        Choices::new::<Choice>(),
+        Choices::new::<Port>(),
+        Choices::new::<Flood>(),
+        scope,
+        trigger,
+    ]
 }
 
 const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run (see docs/reference/plans.md). The plan lists its
@@ -241,10 +133,10 @@ pub fn text() -> String {
             let _ = writeln!(text, "    {setting:<26} {}{choice}", sentences(field.about));
         }
     }
-    for (name, choices) in choices() {
-        let _ = writeln!(text, "\n{name} is one of:");
-        for (value, meaning) in choices {
-            let _ = writeln!(text, "    {:<26} {meaning}", spelled(name, &value));
+    for Choices { of_type, values } in choices() {
+        let _ = writeln!(text, "\n{of_type} is one of:");
+        for (value, meaning) in values {
+            let _ = writeln!(text, "    {:<26} {meaning}", spelled(of_type, &value));
         }
     }
     text
@@ -267,10 +159,10 @@ pub fn markdown() -> String {
         let fields: Vec<String> = kind.fields.iter().map(field).collect();
         let _ = writeln!(page, "| `{}` | {} | {} |", kind.key, about(kind), fields.join("<br>"));
     }
-    for (name, choices) in choices() {
-        let _ = writeln!(page, "\n## {name}\n\n| value | meaning |\n|---|---|");
-        for (value, meaning) in choices {
-            let _ = writeln!(page, "| `{}` | {meaning} |", spelled(name, &value));
+    for Choices { of_type, values } in choices() {
+        let _ = writeln!(page, "\n## {of_type}\n\n| value | meaning |\n|---|---|");
+        for (value, meaning) in values {
+            let _ = writeln!(page, "| `{}` | {meaning} |", spelled(of_type, &value));
         }
     }
     page
@@ -285,14 +177,13 @@ fn setting(kind: &Kind, field: &Field) -> String {
 }
 
 /// Converts a choice of the type `name` from its serde form to the spelling of plans.
-fn spelled(name: &str, choice: &str) -> String {
+fn spelled(name: &str, choice: &Value) -> String {
     let key = if matches!(name, "Blow" | "Strike") { "blow" } else { "target" };
-    serde_json::from_str::<Value>(choice)
-        .map_or_else(|_| choice.to_owned(), |choice| spelling::value(key, &choice).to_string())
+    spelling::value(key, choice).to_string()
 }
 
 fn has_choices(field: &Field) -> bool {
-    choices().iter().any(|(name, _)| *name == field.of_type)
+    choices().iter().any(|choices| choices.of_type == field.of_type)
 }
 
 fn about(kind: &Kind) -> String {
@@ -307,8 +198,6 @@ fn sentences(lines: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::world::fault::ScheduledFault;
 
@@ -337,10 +226,9 @@ mod tests {
         for (kind, field) in kinds().flat_map(|kind| kind.fields.iter().map(move |field| (kind, field))) {
             let why = read(kind.key, &json!({ field.key: "?" })).unwrap_err();
             let variants = why.split_once("unknown variant `?`").map_or(0, |(_, all)| all.matches('`').count() / 2);
-            let choices = choices().into_iter().find(|(name, _)| *name == field.of_type).unwrap_or_default().1;
-            assert_eq!(choices.iter().filter(|(value, _)| value != "null").count(), variants, "{why}");
-            for (value, _) in &choices {
-                let value: Value = serde_json::from_str(value).unwrap();
+            let values = choices().into_iter().find(|it| it.of_type == field.of_type).map_or_default(|it| it.values);
+            assert_eq!(values.iter().filter(|(value, _)| !value.is_null()).count(), variants, "{why}");
+            for (value, _) in values {
                 assert_eq!(read(kind.key, &json!({ field.key: value })).unwrap()[field.key], value);
             }
         }

@@ -1,5 +1,6 @@
 //! Disk faults: slow, full, failing and damaged disks.
 
+use lictor_core::described::described_enum;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use lictor_core::{snapshot, wal};
@@ -227,14 +228,16 @@ impl Fault for Wipe {
     }
 }
 
-/// The type of file to damage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum FileKind {
-    /// A raft log segment.
-    Log,
-    /// A snapshot file.
-    Snapshot,
+described_enum! {
+    /// The type of file to damage.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum FileKind {
+        /// A segment (one file) of the raft log.
+        Log,
+        /// A snapshot file.
+        Snapshot,
+    }
 }
 
 impl FileKind {

@@ -2,6 +2,7 @@
 //! sessions. A plan with one of these faults also runs the workload `fleet`, which provides both.
 #![expect(unreachable_pub, reason = "`fault!` defines public types")]
 
+use lictor_core::described::described_enum;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
@@ -113,12 +114,16 @@ impl Fault for Blackout {
     }
 }
 
-/// A port on which agents communicate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Port {
-    Gossip,
-    Server,
+described_enum! {
+    /// A port on which agents communicate.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Port {
+        /// The host receives no gossip, but still sends it.
+        Gossip,
+        /// The host neither sends nor receives Raft messages and calls.
+        Server,
+    }
 }
 
 fault! {

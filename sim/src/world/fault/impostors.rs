@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use lictor_core::described::described_enum;
 use lictor_core::gossip::member::Profile;
 use lictor_core::gossip::message::Message;
 use lictor_core::gossip::packet::{self, Packer};
@@ -20,14 +21,17 @@ use crate::world::kernel::rng::RngExt as _;
 use crate::world::kernel::targets::Reach;
 use crate::world::kernel::{World, log_fault};
 
-/// The attribute that an impostor shares with a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Likeness {
-    /// The impostor has the member's ID but a different name, as if it ran on a copy of the member's data.
-    Id,
-    /// The impostor uses the member's name, converted to uppercase. Their IDs differ.
-    Name,
+described_enum! {
+    /// The attribute that an impostor shares with a member.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Likeness {
+        /// The impostor has the member's node ID under a different name.
+        /// It acts as if it ran on a copy of the member's data.
+        Id,
+        /// The impostor has the member's name in uppercase, with a different node ID.
+        Name,
+    }
 }
 
 fault! {

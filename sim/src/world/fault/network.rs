@@ -1,5 +1,6 @@
 //! Network faults: partitions, message loss, delay and duplication.
 
+use lictor_core::described::described_enum;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -20,26 +21,29 @@ use crate::world::kernel::{World, log_fault};
 /// hosts.
 pub(crate) const LONGEST_MILD_MS: u64 = 10_000;
 
-/// The shape of a network partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Cut {
-    /// The listed hosts are separated from all other hosts.
-    Halves(Vec<usize>),
-    /// Messages from the listed hosts to the other hosts are blocked. The opposite direction stays open.
-    OneWay(Vec<usize>),
-    /// One host is isolated.
-    Alone(Target),
-    /// All messages from one host are blocked.
-    Mute(Target),
-    /// All messages to one host are blocked.
-    Deaf(Target),
-    /// The network is split into two halves, and only the given host can reach both.
-    Bridge(usize),
-    /// Each host reaches only its two neighbours.
-    Ring,
-    /// The leader is isolated from the client agents, unless it is the only server.
-    Clients,
+described_enum! {
+    /// The shape of a network partition.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Cut {
+        /// The listed hosts are separated from all other hosts, in both directions.
+        Halves(Vec<usize>) = vec![0, 1],
+        /// Messages from the listed hosts to the other hosts are blocked.
+        /// The opposite direction stays open.
+        OneWay(Vec<usize>) = vec![0, 1],
+        /// The target is isolated from all other hosts.
+        Alone(Target) = Target::Leader,
+        /// All messages from the target are blocked.
+        Mute(Target) = Target::Leader,
+        /// All messages to the target are blocked.
+        Deaf(Target) = Target::Leader,
+        /// The network is split into two halves, and only this host can reach both.
+        Bridge(usize) = 0,
+        /// The hosts form a ring, and each host can reach only its two neighbours.
+        Ring,
+        /// The leader is isolated from the client agents (no effect with only one server).
+        Clients,
+    }
 }
 
 impl Cut {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
+use lictor_core::described::described_enum;
 use lictor_core::io::{Notice, Output, SnapshotEvent};
 use lictor_core::raft::Event;
 use lictor_core::reach;
@@ -19,24 +20,26 @@ use crate::world::event_log::name;
 /// The visits of a branch from which the seed selects the one that fires [`Trigger::AnyBranch`].
 const STRUCK_VISITS: [u32; 6] = [1, 1, 1, 2, 4, 10];
 
-/// An agent action that can trigger a fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Moment {
-    /// The agent requests votes.
-    Campaigns,
-    /// The agent has become the leader.
-    Leads,
-    /// The agent submits a log write to its disk.
-    Writes,
-    /// The agent has acknowledged a client's write.
-    Confirms,
-    /// The agent writes a file other than the log, such as a snapshot or a keyring.
-    WritesFile,
-    /// The agent starts sending a snapshot.
-    SendsSnapshot,
-    /// The agent has installed a snapshot.
-    InstalledSnapshot,
+described_enum! {
+    /// An agent action that can trigger a fault.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Moment {
+        /// An agent requests votes.
+        Campaigns,
+        /// An agent has become the leader.
+        Leads,
+        /// An agent starts writing to its raft log.
+        Writes,
+        /// An agent has acknowledged a client's write request.
+        Confirms,
+        /// An agent writes a file other than the log, such as a snapshot or a keyring.
+        WritesFile,
+        /// An agent starts sending a snapshot.
+        SendsSnapshot,
+        /// An agent has installed a snapshot.
+        InstalledSnapshot,
+    }
 }
 
 impl Moment {

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use lictor_core::described::described_enum;
 use lictor_core::rng::Rng;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
@@ -87,16 +88,20 @@ fn to_json<S: Serializer>(fault: &Arc<dyn Fault>, serializer: S) -> Result<S::Ok
     fault.to_json().serialize(serializer)
 }
 
-/// The host that a fault affects. A role such as `Leader` is resolved to a host when the fault starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Target {
-    /// The host with this number.
-    Host(usize),
-    /// The leader with the highest term, or a random host if there is no leader.
-    Leader,
-    /// A random host that is not the leader.
-    Follower,
+described_enum! {
+    /// The host that a fault affects. A role such as `Leader` is resolved to a host when the fault starts.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Target {
+        /// The host with this name.
+        /// The field is the number of the host, counted from 0.
+        Host(usize) = 0,
+        /// The leader when the fault starts, or any host if there is no leader.
+        /// Among several leaders, this is the one with the highest term.
+        Leader,
+        /// Any host that is not the leader.
+        Follower,
+    }
 }
 
 impl Target {
@@ -108,30 +113,35 @@ impl Target {
     }
 }
 
-/// Whether and how an agent rejoins after it has left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Return {
-    /// The agent rejoins with all its data.
-    Same,
-    /// The agent rejoins with an empty disk, as a new agent.
-    Wiped,
-    /// The agent never rejoins.
-    Never,
-    /// The agent crashes while leaving, is removed with force-leave, and never rejoins.
-    Dies,
+described_enum! {
+    /// Whether and how an agent rejoins after it has left.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Return {
+        /// The agent rejoins with all its data.
+        Same,
+        /// The agent rejoins with an empty disk.
+        /// It is a new agent.
+        Wiped,
+        /// The agent never rejoins.
+        Never,
+        /// The agent crashes while leaving, is removed with `force-leave`, and never rejoins.
+        Dies,
+    }
 }
 
-/// The part of a log that is overwritten with zeros.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LogPart {
-    /// The last half of the written data.
-    Half,
-    /// The last tenth of the written data.
-    Tenth,
-    /// The last segment file of the log, plus part of the segment before it.
-    TwoSegments,
+described_enum! {
+    /// The part of a log that is overwritten with zeros.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum LogPart {
+        /// The last half of the raft log.
+        Half,
+        /// The last tenth of the raft log.
+        Tenth,
+        /// The log's last segment file and part of the previous one.
+        TwoSegments,
+    }
 }
 
 impl LogPart {

@@ -1,36 +1,61 @@
 //! The types of message that a fault can single out, and the filters that do so.
 
+use lictor_core::described::described_enum;
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::Body;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-/// A type of message between the agents of a datacenter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum MessageType {
-    PreVote,
-    PreVoteReply,
-    Vote,
-    VoteReply,
-    Append,
-    Appended,
-    Rejected,
-    Heartbeat,
-    HeartbeatReply,
-    SnapshotChunk,
-    SnapshotChunkReply,
-    TimeoutNow,
-    Forward,
-    ForwardReply,
-    CancelForward,
-    LeaderQuery,
-    LeaderReply,
-    Bootstrap,
-    Address,
-    NoSpace,
-    Exec,
-    Gossip,
+described_enum! {
+    /// A type of message between the agents of a datacenter.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub(crate) enum MessageType {
+        /// The question whether a server would vote for a candidate.
+        PreVote,
+        /// The answer to a pre-vote.
+        PreVoteReply,
+        /// A request for a vote.
+        Vote,
+        /// A granted or denied vote.
+        VoteReply,
+        /// Log entries from the leader.
+        Append,
+        /// The acknowledgement of log entries or of a snapshot.
+        Appended,
+        /// The rejection of entries that do not follow the receiver's log.
+        Rejected,
+        /// The leader's heartbeat.
+        Heartbeat,
+        /// The answer to a heartbeat.
+        HeartbeatReply,
+        /// A part of the leader's snapshot.
+        SnapshotChunk,
+        /// The acknowledgement of snapshot chunks.
+        SnapshotChunkReply,
+        /// The leader's request to take over.
+        TimeoutNow,
+        /// A forwarded call.
+        Forward,
+        /// The reply to a forwarded call, or a chunk of it.
+        ForwardReply,
+        /// The cancellation of a forwarded call.
+        CancelForward,
+        /// A query for the leader, a probe, or a request for the chunks of a reply.
+        LeaderQuery,
+        /// The answer to a query or a probe.
+        LeaderReply,
+        /// A message between the founders of a cluster.
+        Bootstrap,
+        /// A report of a server's address.
+        Address,
+        /// A follower's report of its full disk.
+        NoSpace,
+        /// The output of a remote command.
+        Exec,
+        /// A packet or stream of the LAN pool.
+        Gossip,
+    }
 }
 
 impl MessageType {
@@ -63,16 +88,18 @@ impl MessageType {
     }
 }
 
-/// What a filter does to a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Treatment {
-    /// The message is lost.
-    Drop,
-    /// The message arrives late.
-    Hold,
-    /// The message arrives on time, and again later.
-    Repeat,
+described_enum! {
+    /// What a filter does to a message.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub(crate) enum Treatment {
+        /// The message is lost.
+        Drop,
+        /// The message arrives late.
+        Hold,
+        /// The message arrives on time, and again later.
+        Repeat,
+    }
 }
 
 /// A network fault that affects one type of message.

@@ -3,6 +3,7 @@
 use lictor_core::api::agent::{Reloadable, Request};
 use lictor_core::api::rate_limit::Rate;
 use lictor_core::api::storage;
+use lictor_core::described::described_enum;
 use lictor_core::io::Input;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
@@ -12,20 +13,21 @@ use super::World;
 /// The time in which a server that is not paused handles a reload.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
-/// The records that a runaway client creates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-#[expect(unreachable_pub, reason = "the public type of the fault has a field of this type")]
-pub enum Flood {
-    /// Keys with large values.
-    Keys,
-    /// Sessions without a TTL.
-    Sessions,
-    /// Service instances in the catalog.
-    Services,
-    /// Keys, without a valid token.
-    Denied,
+described_enum! {
+    /// The records that a runaway client creates.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    #[non_exhaustive]
+    pub enum Flood {
+        /// Keys with large values.
+        Keys,
+        /// Sessions without a TTL.
+        Sessions,
+        /// Service instances in the catalog.
+        Services,
+        /// Keys, without a valid token.
+        Denied,
+    }
 }
 
 /// A runaway client, and the limits that the operator has set for the servers.
