@@ -192,11 +192,15 @@ fn may_reject(step: &Step<'_>, claim: &Claim<'_>, known: Option<Change<'_>>) -> 
         true => claim.profile.is_some_and(|profile| profile.address != member.address),
         false => member.tags.get(ID_TAG) == id,
     };
+    // A member that joined and was reaped within the step is in neither list, but may have held the ID meanwhile.
+    let was_id_holder = |other: &Claim<'_>| {
+        other.profile.is_some_and(|profile| profile.tags.get(ID_TAG) == id) && step.reaped.contains(other.name)
+    };
     members.any(conflicts)
+        || step.claims.iter().any(was_id_holder)
         || claim.profile.is_some_and(|profile| may_be_foreign(step, profile))
         || claim.incarnation.0 > old.map_or(0, |old| old.incarnation.0) + PLAUSIBLE_RISE
         || step.gossip.counters().members_refused > step.before.counters.members_refused
-        || step.traffic.notices.iter().any(|notice| matches!(notice, PoolEvent::Reaped { .. }))
 }
 
 fn check_merged(step: &Step<'_>, claim: &Claim<'_>) -> CheckOutcome {
@@ -213,8 +217,10 @@ fn check_merged(step: &Step<'_>, claim: &Claim<'_>) -> CheckOutcome {
     let is_merged = known.is_some_and(|Change { new, .. }| {
         rank(new) >= (claim.incarnation, state) && (!is_newest || claim.profile.is_none_or(|it| it.tags == new.tags))
     });
+    // The agent may have removed the member after it merged the claim.
+    let is_reaped = step.reaped.contains(claim.name);
     require!(
-        is_merged || exempts("gossip/claim-merged", may_reject(step, claim, known)),
+        is_merged || exempts("gossip/claim-merged", is_reaped || may_reject(step, claim, known)),
         "gossip/claim-merged",
         [Host(step.host), Subject::name(claim.name)],
         "{} received {claim:?}, but lists {:?}",

@@ -146,6 +146,8 @@ pub(super) struct Step<'a> {
     pub(super) own: Change<'a>,
     /// The other members, sorted by name.
     pub(super) others: Vec<Change<'a>>,
+    /// The members that the agent has removed from its list.
+    pub(super) reaped: Vec<Name>,
     /// The bounds of the number of live members during the step.
     pub(super) live: RangeInclusive<usize>,
 }
@@ -190,6 +192,7 @@ impl<'a> Step<'a> {
             claims: Vec::new(),
             own,
             others,
+            reaped,
             live: fewest..=most,
         };
         for received in &traffic.received {
