@@ -32,6 +32,20 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the token that is used for token replication.
 pub(super) const REPLICATION: &str = "replicator";
 
+/// A change to the short-lived tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Revoke,
+    Update,
+    Create,
+}
+
+/// The operations to draw from. A frequent operation is listed more often.
+const OPERATIONS: [Operation; 8] = {
+    use Operation::{Create, Revoke, Update};
+    [Revoke, Revoke, Revoke, Update, Update, Create, Create, Create]
+};
+
 /// The issuer workload.
 #[derive(Debug)]
 pub(super) struct Issuer {
@@ -113,17 +127,22 @@ impl Traffic for Issuer {
         }
         let holder = rng.pick(&NARROW);
         let mut board = world.record.shared.lock::<Board>();
-        let choice = rng.below(8);
-        board.short_lived += u64::from(choice >= 5);
-        let name =
-            tokens::short_lived_name(board.short_lived.saturating_sub(if choice >= 5 { 1 } else { rng.between(1, 2) }));
-        let request = match choice {
-            0..3 => self.delete(world, &name),
-            _ if self.is_legacy(world) => holder.set_legacy(&name),
-            3 | 4 => {
+        let operation = *rng.pick(&OPERATIONS);
+        let number = if operation == Operation::Create {
+            board.short_lived += 1;
+            board.short_lived - 1
+        } else {
+            board.short_lived.saturating_sub(rng.between(1, 2))
+        };
+        let name = tokens::short_lived_name(number);
+
+        let request = match operation {
+            Operation::Revoke => self.delete(world, &name),
+            Operation::Update | Operation::Create if self.is_legacy(world) => holder.set_legacy(&name),
+            Operation::Update => {
                 change(Change::UpdateToken(TokenSpec { accessor: stored_accessor(world, &name), ..holder.spec(&name) }))
             }
-            _ => {
+            Operation::Create => {
                 let ttl = rng.one_in(2).then(|| Duration::from_millis(rng.between(500, 3_000)));
                 let datacenters = world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters as u64);
                 let local_to = rng.one_in(5).then(|| datacenter_name(rng.below(datacenters) as usize));
