@@ -9,6 +9,7 @@ use lictor_core::dns::{self, Caching, Code, Kind, Lookup, Options, Question};
 use lictor_core::exec::JobEvent;
 use lictor_core::gossip::Status;
 use lictor_core::id::{Index, SessionId};
+use lictor_core::identity::NotReady;
 use lictor_core::io::{Notice, PoolEvent, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Payload;
@@ -26,6 +27,10 @@ pub(crate) const DONE: Reply = Ok(Response::Done(true));
 /// Starts three servers and runs until they have formed a cluster.
 pub(crate) fn three_servers(seed: u64) -> Cluster {
     Cluster::servers_with(seed, 3, |_| {})
+}
+
+pub(crate) fn readiness(cluster: &Cluster, host: u64) -> Result<(), NotReady> {
+    cluster.agent(host).view().readiness(cluster.clock_of(host))
 }
 
 /// Advances virtual time, with the production driver's inspections.

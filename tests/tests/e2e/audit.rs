@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::server_of;

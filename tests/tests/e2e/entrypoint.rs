@@ -54,8 +54,6 @@ fn subcommands_and_options_go_to_the_binary_and_other_programs_run_unchanged() {
 fn drop_in_init_waits_for_the_agent_of_a_script_and_a_repeated_signal_does_not_hurry_it() {
     use std::time::{Duration, Instant};
 
-    use lictor_tests::wait::until;
-
     let installed = Installed::create();
     let init = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/packaging/container/drop-in/container-init");
     let config = r#"{"leave_on_terminate": true, "performance": {"leave_drain_time": "1s"}}"#;

@@ -115,7 +115,7 @@ fn local_token_of_another_datacenter_is_not_revoked_silently() {
         wait_for_tokens(&agent);
         agent
     };
-    let run = |agent: &Agent, line: &str| agent.run(directory.path(), &line.split(' ').collect::<Vec<_>>());
+    let run = |agent: &Agent, line: &str| lictor(agent, directory.path(), &line.split(' ').collect::<Vec<_>>());
     let primary = start(1);
     // With one datacenter, an unknown token does not exist, so scripts can repeat a deletion.
     run(&primary, "acl token delete -id=11111111-2222-3333-4444-555555555555").unwrap();

@@ -1,9 +1,9 @@
-//! Helpers that build the requests for the tests of an agent's limits.
+//! Helpers that build requests.
 
 use bytes::Bytes;
 use lictor_core::api::rate_limit::{Rate, RateLimits};
 use lictor_core::api::txn::{self, KvOp, Verb};
-use lictor_core::api::{Consistency, ReadOptions, Request, Response, catalog, kv};
+use lictor_core::api::{Call, Consistency, ReadOptions, Request, Response, catalog, kv};
 use lictor_core::id::Index;
 use lictor_core::time::Duration;
 
@@ -13,6 +13,10 @@ pub(crate) fn bytes(text: &str) -> Bytes {
 
 pub(crate) fn stale() -> ReadOptions {
     ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() }
+}
+
+pub(crate) fn with_token(token: &str, request: impl Into<Request>) -> Call {
+    Call { token: Some(token.to_owned()), ..Call::new(request) }
 }
 
 /// Returns a put of a value with `size` bytes.

@@ -12,9 +12,10 @@ use uuid::Uuid;
 
 use super::fixtures::{
     self, ROOT, SECOND, UNBOUND, Verdict, as_root, change, log_in, method, query, records, rule, sign, static_keys,
-    timeless, token, tokens, with_token,
+    timeless, token, tokens,
 };
 use crate::harness::cluster::Cluster;
+use crate::harness::requests::with_token;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "login/exact-permissions";

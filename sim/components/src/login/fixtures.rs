@@ -10,11 +10,12 @@ use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::raft::Configuration;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
+use lictor_model::provider::{self, FAR_FUTURE};
 use serde_json::{Value, json};
 
-use super::provider::{self, FAR_FUTURE};
 use crate::harness::CheckOutcome;
 use crate::harness::cluster::Cluster;
+use crate::harness::requests::with_token;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const NANOSECOND: Duration = Duration::from_nanos(1);
@@ -48,10 +49,6 @@ pub(super) fn start(rng: &mut Rng, configs: Vec<Config>) -> Result<Cluster, Stri
 /// Starts a datacenter with one server.
 pub(super) fn single(rng: &mut Rng) -> Result<Cluster, String> {
     start(rng, vec![server(0, "dc1")])
-}
-
-pub(super) fn with_token(token: &str, request: impl Into<Request>) -> Call {
-    Call { token: Some(token.to_owned()), ..Call::new(request) }
 }
 
 pub(super) fn as_root(request: impl Into<Request>) -> Call {

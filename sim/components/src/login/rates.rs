@@ -5,13 +5,14 @@ use lictor_core::api::acl::{AuthChange, Login};
 use lictor_core::error::Busy;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
+use lictor_model::provider;
 use serde_json::json;
 
 use super::fixtures::{
-    self, NANOSECOND, NO_KEY, SECOND, UNBOUND, Verdict, log_in, method, rule, sign, static_keys, timeless, with_token,
+    self, NANOSECOND, NO_KEY, SECOND, UNBOUND, Verdict, log_in, method, rule, sign, static_keys, timeless,
 };
-use super::provider;
 use crate::harness::cluster::Cluster;
+use crate::harness::requests::with_token;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "login/limits";

@@ -19,9 +19,10 @@ use uuid::Uuid;
 
 use super::fixtures::{
     self, ROOT, SECOND, Verdict, as_root, change, log_in, method, query, records, rule, server, sign, static_keys,
-    timeless, token, tokens, with_token,
+    timeless, token, tokens,
 };
 use crate::harness::cluster::Cluster;
+use crate::harness::requests::with_token;
 use crate::harness::{CheckOutcome, RngExt as _, address};
 
 const RULE: &str = "login/token-location";

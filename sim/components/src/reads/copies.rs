@@ -10,7 +10,7 @@ use lictor_core::rpc::{Body, ForwardOutcome};
 use lictor_core::time::Duration;
 
 use crate::harness::cluster::{Cluster, Shape, TICK};
-use crate::harness::requests::{blocking, bytes, index_of, list, put};
+use crate::harness::requests::{blocking, bytes, index_of, list, put, with_token};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const SERVER: usize = 0;
@@ -32,10 +32,6 @@ fn listing() -> Request {
 /// Returns a blocking query that creates the copy, and returns at once because its index is outdated.
 fn outdated_query() -> Request {
     blocking(listing(), Index(1), None)
-}
-
-fn with_token(token: &str, request: Request) -> Call {
-    Call { token: Some(token.to_owned()), ..Call::new(request) }
 }
 
 /// Starts a server with the keys `app/a` and `app/b`, and a client agent.

@@ -2,11 +2,12 @@
 
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::api::agent::{CheckDefinition, LaterKinds, Request, ServiceDefinition};
-use lictor_core::api::{Call, Error, Reply, Response};
+use lictor_core::api::{Error, Reply, Response};
 use lictor_core::config::{DefaultPolicy, ScriptChecks};
 use lictor_core::rng::Rng;
 
 use crate::harness::cluster::{Cluster, Shape, millis};
+use crate::harness::requests::with_token;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "registrations/replies";
@@ -24,10 +25,6 @@ fn start(rng: &mut Rng, version_8: bool, refuses_openly: bool) -> Result<Cluster
     let [id, kind, rules] = [WEB, "client", r#"service "web" { policy = "write" }"#].map(str::to_owned);
     cluster.must(0, acl::Request::Set(NewToken { id, kind, rules, ..NewToken::default() }))?;
     Ok(cluster)
-}
-
-fn with_token(token: &str, request: Request) -> Call {
-    Call { token: Some(token.to_owned()), ..Call::new(request) }
 }
 
 fn service(id: &str, name: &str, checks: Vec<CheckDefinition>) -> Box<ServiceDefinition> {

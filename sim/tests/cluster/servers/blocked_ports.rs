@@ -9,7 +9,7 @@ use lictor_sim::cluster::{address, gossip_address, initial_servers, peer_id};
 use lictor_tests::sweep;
 
 use crate::quiet::{client, expecting_server, three_servers};
-use crate::support::{ClusterExt as _, SECOND, run_inspected, warnings};
+use crate::support::{ClusterExt as _, SECOND, readiness, run_inspected, warnings};
 
 const HEALTHY: u64 = 6;
 const DYING: u64 = 7;
@@ -30,10 +30,6 @@ fn term(cluster: &Cluster) -> u64 {
 
 fn is_critical(cluster: &Cluster, host: u64) -> bool {
     cluster.leader().is_some() && cluster.catalog()[&format!("n{host}")].0 == "critical"
-}
-
-fn readiness(cluster: &Cluster, host: u64) -> Result<(), NotReady> {
-    cluster.agent(host).view().readiness(cluster.clock_of(host))
 }
 
 #[test]

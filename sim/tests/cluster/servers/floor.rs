@@ -9,7 +9,7 @@ use lictor_core::status::{Kind, Level};
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{client, expecting_server, peer_id};
 
-use crate::support::{ClusterExt as _, DONE, SECOND, get, three_servers, value, warnings};
+use crate::support::{ClusterExt as _, DONE, SECOND, get, readiness, three_servers, value, warnings};
 
 const OLD: u64 = 9;
 
@@ -23,10 +23,6 @@ fn start_old_client(cluster: &mut Cluster) {
 fn previous_release(config: &mut Config) {
     config.protocol = Protocol::FLOOR;
     "0.7.0".clone_into(&mut config.settings.version);
-}
-
-fn readiness(cluster: &Cluster, host: u64) -> Result<(), NotReady> {
-    cluster.agent(host).view().readiness(cluster.clock_of(host))
 }
 
 fn status_of_old_node(cluster: &Cluster) -> String {

@@ -8,7 +8,7 @@ use lictor_tests::Agent;
 use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
 use serde_json::{Value, json};
 
-use super::{command, document, err, exec, out, reliable_gossip, wait_for_check, wait_for_cleanup};
+use super::{document, err, exec, out, reliable_gossip, wait_for_check, wait_for_cleanup};
 use crate::acl::configured;
 
 /// The nodes that run the service `web`. Each instance is healthy while its [`up_file`] exists.
@@ -125,7 +125,7 @@ fn rolling_restart_waits_for_each_node_to_become_healthy() {
     let gated = ["-service-name=web", "-wait-healthy"];
 
     let args = [&["exec", "-format=json", "-wait=20s"], &gated[..], &[&restart]].concat();
-    let rollout = command(&agents[3], &args).stdout(Stdio::piped()).spawn().unwrap();
+    let rollout = agents[3].command(&args).stdout(Stdio::piped()).spawn().unwrap();
     for node in WEB {
         wait_for_check(&agents[0], node, "up", "warning");
         fs::write(up_file(directory, node), "").unwrap();

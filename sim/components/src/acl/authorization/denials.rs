@@ -11,9 +11,9 @@ use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
 use lictor_core::api::{Error, ReadOptions, Request, Response, agent, kv};
 use lictor_core::rng::Rng;
 
-use super::{RECOVERY_TOKEN, create_token, put, register, rule, with_token};
+use super::{RECOVERY_TOKEN, create_token, put, register, rule};
 use crate::harness::cluster::Cluster;
-use crate::harness::requests::op;
+use crate::harness::requests::{op, with_token};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "acl/exact-decision";
@@ -76,7 +76,7 @@ fn job_locks(cluster: &mut Cluster, rng: &mut Rng, session: &str) -> CheckOutcom
             missing,
         )?;
         let ops = vec![KvOp { session: session.to_owned(), ..op(Verb::Lock, key, 0) }.into()];
-        let reply = cluster.call(0, with_token(&secret, txn::Request { ops, read: ReadOptions::default() }.into()))?;
+        let reply = cluster.call(0, with_token(&secret, txn::Request { ops, read: ReadOptions::default() }))?;
         let is_locked = matches!(reply, Ok(Response::Txn(outcome)) if outcome.faults.is_empty());
         same!(RULE, is_locked, missing.is_none(), "whether a transaction locks {key} under {rules}");
     }
@@ -84,7 +84,7 @@ fn job_locks(cluster: &mut Cluster, rng: &mut Rng, session: &str) -> CheckOutcom
 }
 
 fn read_history(cluster: &mut Cluster, secret: &str, request: history::Request) -> Result<Answer, String> {
-    match cluster.call(0, with_token(secret, request.into()))? {
+    match cluster.call(0, with_token(secret, request))? {
         Ok(Response::History(read)) if read.meta.index == cluster.agents[0].store().visible_index() => Ok(read.value),
         other => Err(violation!(RULE, "expected key history at the current index, but got {other:?}")),
     }
@@ -147,7 +147,7 @@ fn service_ids(cluster: &mut Cluster, rng: &mut Rng) -> CheckOutcome {
 fn recovery_token(cluster: &mut Cluster) -> CheckOutcome {
     expect(cluster, RECOVERY_TOKEN, acl::Request::Permit(Permission::WriteAgent).into(), None)?;
     for secret in [RECOVERY_TOKEN, "recover", "recovery2", "recoverx", "ercovery"] {
-        let reply = cluster.call(0, with_token(secret, agent::Request::Members { wan: false }.into()))?;
+        let reply = cluster.call(0, with_token(secret, agent::Request::Members { wan: false }))?;
         let sees_members = reply.map(|response| matches!(response, Response::Members(all) if all.len() == 1));
         let expected = if secret == RECOVERY_TOKEN { Ok(true) } else { Err(Error::UnknownToken) };
         same!(RULE, sees_members, expected, "whether the token {secret} lists the members");

@@ -7,9 +7,10 @@ use lictor_core::api::{ReadOptions, Request, health, kv};
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 
-use super::{change, create_policy, create_token, put, register, rule, with_token};
+use super::{change, create_policy, create_token, put, register, rule};
 use crate::harness::CheckOutcome;
 use crate::harness::cluster::Cluster;
+use crate::harness::requests::with_token;
 
 const RULE: &str = "acl/filtered-index";
 

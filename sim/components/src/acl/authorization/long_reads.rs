@@ -8,9 +8,9 @@ use lictor_core::api::{Consistency, ReadOptions, Request, Response, exec};
 use lictor_core::id::SessionId;
 use lictor_core::rng::Rng;
 
-use super::{change, configure, create_policy, create_token, rule, with_token};
+use super::{change, configure, create_policy, create_token, rule};
 use crate::harness::cluster::{Cluster, Shape, millis};
-use crate::harness::requests::{bytes, list};
+use crate::harness::requests::{bytes, list, with_token};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
@@ -37,7 +37,7 @@ fn stream(cluster: &mut Cluster, rng: &mut Rng, enforces_lists: bool) -> CheckOu
     let secret = create_token(cluster, rng, &rules.join("\n"))?.secret;
     let subject = format!("a stream of the keys {keys:?} and the prefixes {prefixes:?} with {rules:?}");
     let selection = Selection::new(keys, prefixes, &[]).expect("the selection should be valid");
-    let id = cluster.send(0, with_token(&secret, changes::Request::new(selection, None, Consistency::Default).into()));
+    let id = cluster.send(0, with_token(&secret, changes::Request::new(selection, None, Consistency::Default)));
     let error = cluster.wait(id)?.1.err();
     same!(RULE, error.is_some(), denied.is_some(), "the denial {error:?} of {subject}");
     if let Some(prefix) = denied {

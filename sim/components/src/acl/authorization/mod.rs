@@ -9,7 +9,7 @@ mod unknown_rules;
 
 use lictor_core::api::acl::{self, Change, Grants, Link, Policy, Records, RuleSet, Syntax, TokenSpec};
 use lictor_core::api::catalog::{self, Check, Node, Registration, Service};
-use lictor_core::api::{Call, Read, Request, Response, kv};
+use lictor_core::api::{Read, Request, Response, kv};
 use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::rng::Rng;
 
@@ -23,10 +23,6 @@ fn configure(config: &mut Config) {
     (acl.datacenter, acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
     (acl.by_default, acl.enforced.version_8, acl.refuses_openly) = (DefaultPolicy::Deny, true, true);
     acl.agent_master_token = Some(RECOVERY_TOKEN.to_owned());
-}
-
-fn with_token(secret: &str, request: Request) -> Call {
-    Call { token: Some(secret.to_owned()), ..Call::new(request) }
 }
 
 fn change(cluster: &mut Cluster, change: Change) -> Result<Response, String> {

@@ -7,9 +7,10 @@ use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::store::image::Encoder;
 
-use super::{put, rule, with_token};
+use super::{put, rule};
 use crate::acl::tokens::set;
 use crate::harness::cluster::Cluster;
+use crate::harness::requests::with_token;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "acl/unknown-rules";
