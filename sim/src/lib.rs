@@ -41,7 +41,6 @@
 //! verifies the other (see [`Kernel`](run::Kernel)).
 
 pub mod check;
-pub mod experiment;
 mod harness;
 mod plans;
 mod runs;

@@ -7,34 +7,24 @@ mod out;
 mod json_output;
 mod help;
 mod interrupt;
-mod line_coverage;
-mod mutants;
 mod plan_commands;
 mod programs;
 mod revision;
-mod rust_source;
 mod seed_options;
 mod summary;
 mod swarm_command;
 mod swarm_results;
-mod workspace;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use lictor_sim::experiment::Experiment;
-use lictor_sim::explain::Explanation;
 use lictor_sim::fault::catalog;
-use lictor_sim::run::{Kernel, run};
 use lictor_sim::scenario;
-use lictor_sim::{Plan, Simulation};
 
 // Linking this crate resets the inherited signal handling before the tests start any process.
 #[cfg(test)]
 use lictor_tests as _;
-
-use workspace::processor_seconds;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -81,32 +71,6 @@ enum Command {
         /// Existing directory for the pages
         directory: PathBuf,
     },
-    /// Benchmark the simulator on one core, with five servers and five clients under faults
-    #[command(hide = true)]
-    Bench {
-        /// Number of runs
-        #[arg(long, default_value_t = 20)]
-        runs: u64,
-        /// Factor that scales the raft heartbeat interval and election timeout. Real agents default to 5. With the
-        /// lowest value, 1, they send five times as many heartbeats
-        #[arg(long, default_value_t = 5)]
-        multiplier: u32,
-    },
-    /// Inject known bugs into a copy of the workspace, one at a time, and check that each bug is detected
-    #[command(hide = true)]
-    Mutants(mutants::Args),
-    /// Measure which lines of the simulated crates the seeds execute, and list the functions that never ran
-    #[command(hide = true)]
-    Coverage(line_coverage::Args),
-    /// Generate a random sample of mutants, and measure how many of them the seeds detect
-    #[command(hide = true)]
-    Sample(mutants::sample::Args),
-    /// Search for one mutant on behalf of `sample`
-    #[command(hide = true)]
-    Probe(mutants::probe::Args),
-    /// Measure elections, gossip or a large cluster in virtual time
-    #[command(subcommand, hide = true)]
-    Experiment(Experiment),
 }
 
 fn main() -> ExitCode {
@@ -140,12 +104,6 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Faults { markdown } => show!("{}", if markdown { catalog::markdown() } else { catalog::text() }),
         Command::Man { directory } => clap_mangen::generate_to(Cli::command(), &directory)
             .map_err(|error| format!("cannot write the manual pages to {}: {error}", directory.display()))?,
-        Command::Bench { runs, multiplier } => return Ok(bench(runs, multiplier)),
-        Command::Mutants(args) => return Ok(mutants::run(&args)),
-        Command::Coverage(args) => line_coverage::run(&args)?,
-        Command::Sample(args) => mutants::sample::run(&args)?,
-        Command::Probe(args) => mutants::probe::run(args),
-        Command::Experiment(experiment) => show!("{}", experiment.conduct()?),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -159,25 +117,4 @@ fn check_output_format() -> Result<(), String> {
         )),
         _ => Ok(()),
     }
-}
-
-fn bench(runs: u64, multiplier: u32) -> ExitCode {
-    let mut simulated = 0.0;
-    let mut events = 0;
-    let begin = processor_seconds();
-    for seed in 0..runs {
-        let plan = Plan { raft_multiplier: multiplier, ..Plan::draw(seed, "bench") };
-        let report = run(&plan, Kernel::default(), false);
-        simulated += report.stats.simulated.as_secs_f64();
-        events += report.stats.events;
-        if report.failure.is_some() {
-            complain!("{}\n{}", plan.summary(), Explanation::of(Simulation::new(plan)).story());
-            return ExitCode::FAILURE;
-        }
-    }
-    let seconds = processor_seconds() - begin;
-    say!("speed with five servers, five clients and injected faults (raft multiplier {multiplier}, {runs} runs):");
-    say!("per second of CPU time: {:.0} simulated seconds, {:.0} events", simulated / seconds, events as f64 / seconds);
-    say!("the runs took {seconds:.1} s of CPU time in total");
-    ExitCode::SUCCESS
 }

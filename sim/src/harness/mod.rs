@@ -1,4 +1,4 @@
-//! The entry points for tests that are written in Rust, and for `lictor-madsim`.
+//! The entry points for tests that are written in Rust, and for the workspace's other programs.
 
 pub mod cluster;
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The parts of the plan parser and of the checkers that `lictor-madsim` uses. They are not a stable interface.
+//! The internals that `lictor-madsim` and `lictor-sim-tools` use. They are not a stable interface.
 
 use bytes::Bytes;
 use lictor_core::api::kv::Request;
@@ -10,6 +10,12 @@ pub use crate::plans::plan_file::faults::{read_fault, read_target};
 pub use crate::plans::plan_file::node::Node;
 pub use crate::plans::plan_file::read_document;
 use crate::world::kernel::history::{Op, Outcome, value_of};
+pub use crate::world::kernel::host::{Traffic, address, host_at, peer, server_of};
+pub use crate::world::kernel::net::{Fate, Net};
+use crate::world::kernel::plan::Plan;
+pub use crate::world::kernel::rng::{RngExt, Stream, stream};
+use crate::world::kernel::workload::Workload;
+use crate::world::kernel::{CheckOutcome, World};
 
 /// The operations that clients have sent for a set of keys, and their outcomes.
 #[derive(Debug, Default)]
@@ -61,5 +67,47 @@ impl KeyHistory {
             Finding::Undecided => Ok(false),
             Finding::Violated(witness) => Err(witness.what),
         }
+    }
+}
+
+/// The methods for experiments, which drive a world themselves.
+#[doc(hidden)]
+impl World {
+    /// Creates a world in which all hosts are down, and only the kernel's own rules are checked.
+    pub fn without_checkers(plan: &Plan, workload: Box<dyn Workload>) -> Self {
+        Self::new(plan, None, vec![workload], Vec::new())
+    }
+
+    /// Processes all events before `end`, and advances the clock to `end`.
+    pub fn step_until(&mut self, end: Instant) -> CheckOutcome {
+        while self.next().is_some_and(|next| next < end) {
+            self.step()?;
+        }
+        self.advance_to(end);
+        Ok(())
+    }
+
+    pub fn net_mut(&mut self) -> &mut Net {
+        &mut self.net
+    }
+
+    pub fn node_name(&self, host: usize) -> &str {
+        &self.hosts[host].config.name
+    }
+
+    pub fn server_count(&self) -> usize {
+        self.plan.servers()
+    }
+
+    pub fn server_traffic(&self) -> Vec<Traffic> {
+        self.servers().map(|(_, host)| host.traffic).collect()
+    }
+
+    pub fn commit_index(&self) -> Index {
+        self.record.raft.commit()
+    }
+
+    pub fn election_count(&self) -> u64 {
+        self.record.raft.elections
     }
 }

@@ -15,6 +15,12 @@ use crate::world::violation::Violation;
 /// The `found_by` value for determinism failures, which are detected by comparing repeated runs.
 pub(crate) const FINDER: &str = "swarm";
 
+/// Returns the default number of parallel runs.
+#[must_use]
+pub fn processors() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Summary of many runs.
 #[derive(Debug, Default)]
 pub struct Summary {

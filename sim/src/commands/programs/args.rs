@@ -10,6 +10,7 @@ use clap::ValueEnum as _;
 use clap::builder::{
     NonEmptyStringValueParser, PossibleValue, PossibleValuesParser, RangedU64ValueParser, TypedValueParser,
 };
+use lictor_sim::swarm::processors;
 use regex::Regex;
 
 use super::data::{MAX_INSTANCES, MAX_KEYS, MAX_SERVICES};
@@ -18,7 +19,6 @@ use super::judge::{RuleName, Settings};
 use super::placeholders::Placeholders;
 use super::program::{Program, Role, Template};
 use super::text::shell_word;
-use crate::workspace::processors;
 
 /// The default number of concurrent runs per CPU.
 const JOBS_PER_PROCESSOR: usize = 10;

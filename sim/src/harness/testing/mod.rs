@@ -90,7 +90,7 @@ impl Test {
             client_agents: 0,
             has_access_control: false,
             seeds: 0..100,
-            jobs: thread::available_parallelism().map_or(1, usize::from),
+            jobs: crate::runs::swarm::processors(),
             fault_phase: Duration::from_secs(110),
             recovery_phase: None,
             long_outage: Duration::from_secs(65),

@@ -37,7 +37,8 @@ const MAX_IDLE_STEPS: u32 = 100_000;
 impl World {
     /// Adds an input to an agent's inbox. The agent processes the input after a short delay, or when its paused host
     /// resumes.
-    pub(crate) fn feed(&mut self, host: usize, input: Input) {
+    #[doc(hidden)]
+    pub fn feed(&mut self, host: usize, input: Input) {
         self.hosts[host].inbox.push(input);
         self.schedule_run(host);
     }

@@ -526,7 +526,8 @@ impl World {
 
     /// Returns the name of the component that found the violation: a checker, a workload, or `Record`, which checks
     /// raft's safety.
-    pub(crate) fn finder(&self) -> &'static str {
+    #[doc(hidden)]
+    pub fn finder(&self) -> &'static str {
         self.finder.unwrap_or(Self::UNKNOWN_FINDER)
     }
 

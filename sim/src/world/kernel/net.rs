@@ -19,7 +19,7 @@ const MAX_QUEUE_DELAY: Duration = Duration::from_secs(10);
 
 /// Links between all pairs of hosts.
 #[derive(Debug)]
-pub(crate) struct Net {
+pub struct Net {
     hosts: usize,
     plan: NetworkPlan,
     rng: Rng,
@@ -84,15 +84,16 @@ pub(crate) struct LossyNetwork {
 
 /// The delivery outcome of a message.
 #[derive(Debug, Default)]
-pub(crate) struct Fate {
+pub struct Fate {
     /// The arrival times. A lost message has none, and a duplicated message has two.
-    pub(crate) arrivals: [Option<Instant>; 2],
+    pub arrivals: [Option<Instant>; 2],
     /// Whether the message arrives damaged.
     pub(crate) damaged: bool,
 }
 
 impl Net {
-    pub(crate) fn new(plan: &NetworkPlan, hosts: usize, mut rng: Rng) -> Self {
+    /// Creates the links, and draws their latencies.
+    pub fn new(plan: &NetworkPlan, hosts: usize, mut rng: Rng) -> Self {
         let links = (0..hosts * hosts)
             .map(|_| Link {
                 latency: rng.micros(plan.latency_us),
@@ -210,7 +211,7 @@ impl Net {
     }
 
     /// Sends a message of `bytes` bytes, and returns whether and when it arrives.
-    pub(crate) fn send(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
+    pub fn send(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
         self.send_at(now, now, from, to, bytes)
     }
 
@@ -330,7 +331,8 @@ impl Net {
         bytes.into()
     }
 
-    pub(crate) fn block(&mut self, links: &[(usize, usize)]) {
+    /// Blocks each of these one-way links.
+    pub fn block(&mut self, links: &[(usize, usize)]) {
         for (from, to) in links {
             self.links[from * self.hosts + to].blocked += 1;
         }
@@ -394,7 +396,7 @@ impl Net {
     }
 
     /// Ends all network faults, including the plan's baseline loss and corruption.
-    pub(crate) fn heal(&mut self) {
+    pub fn heal(&mut self) {
         for link in &mut self.links {
             link.blocked = 0;
             link.extra = Duration::ZERO;

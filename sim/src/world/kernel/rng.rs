@@ -3,11 +3,11 @@
 //! fault schedule.
 
 use lictor_core::rng::Rng;
-pub(crate) use lictor_model::random::RngExt;
+pub use lictor_model::random::RngExt;
 
 /// The purpose of a random number stream.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Stream {
+pub enum Stream {
     /// Generation of the plan.
     Plan,
     /// Network latencies and losses.
@@ -27,7 +27,7 @@ pub(crate) enum Stream {
 }
 
 /// Returns the random number generator for the given seed and purpose.
-pub(crate) fn stream(seed: u64, stream: Stream) -> Rng {
+pub fn stream(seed: u64, stream: Stream) -> Rng {
     let (kind, number) = match stream {
         Stream::Plan => (1, 0),
         Stream::Network => (2, 0),

@@ -11,9 +11,8 @@ mod setup;
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
+use lictor_sim::{CheckOutcome, Violation, World};
 
-use crate::world::kernel::{CheckOutcome, World};
-use crate::world::violation::Violation;
 use convergence::Expected;
 use phase::Measurement;
 
@@ -28,27 +27,26 @@ const HOLD_TIME: Duration = Duration::from_secs(15);
 
 /// Options of the experiment.
 #[derive(Clone, Debug, clap::Args)]
-#[non_exhaustive]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of agents, including the servers
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(9..=5_000))]
-    pub agents: u16,
+    pub(crate) agents: u16,
     /// Number of servers
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=7))]
-    pub servers: u16,
+    pub(crate) servers: u16,
     /// Seed for the random number generator
     #[arg(long, default_value_t = 1)]
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Time limit for each phase to converge, in simulated seconds. The experiment ends if a phase exceeds the limit
     #[arg(long, value_name = "TIME", default_value_t = 900, value_parser = parse_limit)]
-    pub limit: u32,
+    pub(crate) limit: u64,
     /// Also print the progress of each phase in steps of five seconds
     #[arg(long)]
-    pub timeline: bool,
+    pub(crate) timeline: bool,
 }
 
-fn parse_limit(text: &str) -> Result<u32, &'static str> {
-    let seconds = text.parse().ok().or_else(|| humantime::parse_duration(text).ok()?.as_secs().try_into().ok());
+fn parse_limit(text: &str) -> Result<u64, &'static str> {
+    let seconds = crate::time::parse_seconds(text).ok();
     seconds.filter(|seconds| *seconds >= 60).ok_or("expected at least 60 seconds, such as 900 or 15m")
 }
 
@@ -56,7 +54,7 @@ fn parse_limit(text: &str) -> Result<u32, &'static str> {
 ///
 /// # Errors
 /// Fails if the agents violate one of the simulator's safety rules.
-pub fn conduct(args: &Args) -> Result<String, String> {
+pub(crate) fn conduct(args: &Args) -> Result<String, String> {
     let mut world = setup::world(args);
     let phases = run_phases(args, &mut world).map_err(|error| {
         let Violation { rule, text, .. } = Violation::decode(&error, world.finder());
@@ -88,7 +86,7 @@ fn run_phases(args: &Args, world: &mut World) -> Result<Vec<(Phase, Measurement)
     for phase in Phase::ALL {
         begin(phase, world, &mut expected, &mut rng)?;
         let hold = if phase == Phase::Idle { IDLE_TIME } else { HOLD_TIME };
-        let measurement = phase::measure(world, &expected, hold, Duration::from_secs(args.limit.into()))?;
+        let measurement = phase::measure(world, &expected, hold, Duration::from_secs(args.limit))?;
         let has_converged = measurement.settled().is_some();
         results.push((phase, measurement));
         if !has_converged {
@@ -100,7 +98,7 @@ fn run_phases(args: &Args, world: &mut World) -> Result<Vec<(Phase, Measurement)
 
 /// Applies the change that starts a phase, and updates the expected state of the cluster.
 fn begin(phase: Phase, world: &mut World, expected: &mut Expected, rng: &mut Rng) -> CheckOutcome {
-    let (servers, hosts) = (world.plan.servers(), world.host_count());
+    let (servers, hosts) = (world.server_count(), world.host_count());
     match phase {
         Phase::Join => {
             (0..servers).try_for_each(|host| world.start_host(host))?;
@@ -120,11 +118,11 @@ fn begin(phase: Phase, world: &mut World, expected: &mut Expected, rng: &mut Rng
             for inside in expected.affected() {
                 let outside = (0..hosts).filter(|host| !expected.is_affected(*host));
                 let links: Vec<_> = outside.flat_map(|host| [(inside, host), (host, inside)]).collect();
-                world.net.block(&links);
+                world.net_mut().block(&links);
             }
         }
         Phase::Heal => {
-            world.net.heal();
+            world.net_mut().heal();
             expected.reunite();
         }
     }
@@ -141,7 +139,7 @@ fn start_soon(world: &mut World, hosts: impl Iterator<Item = usize>, rng: &mut R
 /// Selects a third of the hosts. First takes as many servers as possible while leaving a quorum, starting with the
 /// leader. Then adds random client agents.
 fn draw_third(world: &World, rng: &mut Rng) -> Vec<usize> {
-    let (servers, hosts) = (world.plan.servers(), world.host_count());
+    let (servers, hosts) = (world.server_count(), world.host_count());
     let leader = world.leader().unwrap_or_default();
     let mut third: Vec<usize> = (0..(servers - 1) / 2).map(|offset| (leader + offset) % servers).collect();
     let mut clients: Vec<usize> = (servers..hosts).collect();

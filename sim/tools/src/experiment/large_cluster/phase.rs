@@ -1,10 +1,10 @@
 //! Runs one phase until the cluster has converged, and records the times and the load on the servers.
 
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Duration;
+use lictor_sim::World;
+use lictor_sim::shared::Traffic;
 
 use super::convergence::{Distance, Expected, Observer};
-use crate::world::kernel::host::Traffic;
-use crate::world::kernel::{CheckOutcome, World};
 
 /// Number of observations in a second of simulated time.
 const POLLS_PER_SECOND: u32 = 10;
@@ -68,7 +68,7 @@ pub(super) fn measure(
     let mut result = Measurement { awaits_quiet: !expected.is_partitioned(world), ..Measurement::default() };
     for poll in 0_u32.. {
         let elapsed = Duration::from_secs(poll.into()) / POLLS_PER_SECOND;
-        run_until(world, begin + elapsed)?;
+        world.step_until(begin + elapsed)?;
         let distance = observer.observe(world);
         let held_since = |since: Option<Duration>, wrong: usize| (wrong == 0).then(|| since.unwrap_or(elapsed));
         result.members = held_since(result.members, distance.wrong_lists);
@@ -91,21 +91,13 @@ pub(super) fn measure(
     Ok(Measurement { false_failures: observer.false_failures(), ..result })
 }
 
-fn run_until(world: &mut World, end: Instant) -> CheckOutcome {
-    while world.next().is_some_and(|next| next < end) {
-        world.step()?;
-    }
-    world.advance_to(end);
-    Ok(())
-}
-
 impl Sample {
     fn of(world: &World, distance: Distance) -> Self {
         Self {
             distance,
-            traffic: world.servers().map(|(_, host)| host.traffic).collect(),
-            entries: world.record.raft.commit().0,
-            elections: world.record.raft.elections,
+            traffic: world.server_traffic(),
+            entries: world.commit_index().0,
+            elections: world.election_count(),
         }
     }
 

@@ -13,11 +13,13 @@ const ARGUMENTS: [&str; 3] = ["--locked", "--message-format", "short"];
 pub(super) struct Builds<'a> {
     tree: &'a Tree,
     target: PathBuf,
+    /// The package whose program runs the seeds.
+    package: &'static str,
 }
 
 impl<'a> Builds<'a> {
-    pub(super) fn new(tree: &'a Tree, target: PathBuf) -> Self {
-        Self { tree, target }
+    pub(super) fn new(tree: &'a Tree, target: PathBuf, package: &'static str) -> Self {
+        Self { tree, target, package }
     }
 
     /// Builds one simulator that contains many bugs, and copies the binary to `copy`. The build includes every bug that
@@ -30,7 +32,7 @@ impl<'a> Builds<'a> {
             let merged = Merged::new(|name| self.tree.text(name), &bugs);
             self.tree.reset_with(&merged.files)?;
             // `cargo check` finds errors much faster than a full build.
-            match succeed(self.cargo(&["check", "-p", "lictor-sim"])).and_then(|()| self.simulator()) {
+            match succeed(self.cargo(&["check", "-p", self.package])).and_then(|()| self.simulator()) {
                 Ok(simulator) => {
                     std::fs::copy(simulator, copy).map_err(|why| format!("cannot copy the simulator: {why}"))?;
                     return Ok(merged.bugs().collect());
@@ -48,7 +50,7 @@ impl<'a> Builds<'a> {
 
     /// Builds the simulator from the current workspace copy, and returns the path of the binary.
     pub(super) fn simulator(&self) -> Result<PathBuf, String> {
-        let build = || succeed(self.cargo(&["build", "-p", "lictor-sim", "--profile", "quick"]));
+        let build = || succeed(self.cargo(&["build", "-p", self.package, "--profile", "quick"]));
         build().or_else(|why| {
             if !why.contains("linking with") {
                 return Err(why);
@@ -57,7 +59,7 @@ impl<'a> Builds<'a> {
             succeed(self.command(&["clean", "--workspace", "--profile", "quick"]))?;
             build()
         })?;
-        Ok(self.target.join("quick/lictor-sim"))
+        Ok(self.target.join("quick").join(self.package))
     }
 
     /// Builds a test and returns the command that runs it. The test is too short to benefit from an optimized build.

@@ -10,89 +10,91 @@ use std::path::PathBuf;
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
+use lictor_sim::swarm::processors;
 
+use super::plot;
 use super::sample::Sample;
-use super::{plot, run_parallel};
+use crate::parallel::run_parallel;
 
-pub use trial::Outcome;
+pub(crate) use trial::Outcome;
 
 /// Options of the experiment.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of elections for each timeout range
     #[arg(long, default_value_t = 1_000)]
-    pub elections: u64,
+    pub(crate) elections: u64,
     /// Seed for the random number generator
     #[arg(long, default_value_t = 1)]
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Number of threads, which does not affect the results [default: one per CPU]
     #[arg(long)]
-    pub jobs: Option<usize>,
+    pub(crate) jobs: Option<usize>,
     /// Write the figure to this SVG file
     #[arg(long, value_name = "FILE")]
-    pub svg: Option<PathBuf>,
+    pub(crate) svg: Option<PathBuf>,
     /// Disable pre-vote, as in the Raft paper
     #[arg(long)]
-    pub without_pre_vote: bool,
+    pub(crate) without_pre_vote: bool,
     /// Give all servers identical logs, so that any server can win. In the Raft paper, the log lengths differ
     #[arg(long)]
-    pub equal_logs: bool,
+    pub(crate) equal_logs: bool,
     /// Range of link latencies, in microseconds
     #[arg(long, value_name = "A..B", default_value = "500..1500", value_parser = parse_range)]
-    pub latency_us: (u64, u64),
+    pub(crate) latency_us: (u64, u64),
     /// Range of disk write latencies, in microseconds
     #[arg(long, value_name = "A..B", default_value = "3000..8000", value_parser = parse_range)]
-    pub disk_us: (u64, u64),
+    pub(crate) disk_us: (u64, u64),
     /// Maximum random delay before a server notices a timeout, in microseconds. Without this jitter, servers with equal
     /// timeouts stay in lockstep
     #[arg(long, value_name = "MAX", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(..=LONGEST_US))]
-    pub late_us: u64,
+    pub(crate) late_us: u64,
 }
 
 /// The election settings under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Election {
+pub(crate) struct Election {
     /// The minimum election timeout.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
     /// The maximum random time added to the timeout.
-    pub spread: Duration,
+    pub(crate) spread: Duration,
     /// Whether pre-vote is enabled.
-    pub pre_vote: bool,
+    pub(crate) pre_vote: bool,
 }
 
 /// The servers' environment, which is the same for every election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TrialConfig {
+pub(crate) struct TrialConfig {
     /// The range of link latencies, in microseconds. Each link gets a fixed random latency in this range.
-    pub latency_us: (u64, u64),
+    pub(crate) latency_us: (u64, u64),
     /// Maximum additional random delay of a message, in microseconds.
-    pub jitter_us: u64,
+    pub(crate) jitter_us: u64,
     /// Range of disk write latencies, in microseconds.
-    pub disk_us: (u64, u64),
+    pub(crate) disk_us: (u64, u64),
     /// Maximum delay before a server notices a timeout, in microseconds.
-    pub late_us: u64,
+    pub(crate) late_us: u64,
     /// Whether all servers have the same log when the leader fails. If false, only two of the four remaining servers
     /// are up to date enough to win the election.
-    pub equal_logs: bool,
+    pub(crate) equal_logs: bool,
     /// The timeout for one election trial.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// Results of all elections with the same timeouts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Point {
+pub(crate) struct Point {
     /// The election settings that were used.
-    pub election: Election,
+    pub(crate) election: Election,
     /// Times without a leader.
-    pub downtime: Sample,
+    pub(crate) downtime: Sample,
     /// The duration of the successful voting round in each election. It is measured from the start of the winner's term
     /// until the winner has a majority.
-    pub ballot: Sample,
+    pub(crate) ballot: Sample,
     /// The share of elections that needed more than one term, in thousandths.
-    pub more_terms_permille: u64,
+    pub(crate) more_terms_permille: u64,
     /// The share of elections that needed more than one attempt, in thousandths. In these elections, either the winner
     /// timed out more than once or no server won.
-    pub more_attempts_permille: u64,
+    pub(crate) more_attempts_permille: u64,
 }
 
 /// The election timeout ranges from the upper graph of the Raft paper's experiment, in milliseconds. All ranges start
@@ -111,7 +113,7 @@ const LONGEST_US: u64 = 10_000_000;
 ///
 /// # Errors
 /// Returns an error message if the number of elections is zero or the figure cannot be written.
-pub fn conduct(args: &Args) -> Result<String, String> {
+pub(crate) fn conduct(args: &Args) -> Result<String, String> {
     if args.elections == 0 {
         return Err("--elections must be greater than 0".to_owned());
     }
@@ -123,7 +125,7 @@ pub fn conduct(args: &Args) -> Result<String, String> {
         equal_logs: args.equal_logs,
         timeout: TIMEOUT,
     };
-    let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let jobs = args.jobs.unwrap_or_else(processors);
     let series = |choices: &[(u64, u64)]| -> Vec<Point> {
         let choices = choices.iter().map(|(low, high)| Election::between(*low, *high, !args.without_pre_vote));
         choices.map(|election| hold_all(&election, &environment, args.seed, args.elections, jobs)).collect()
@@ -138,8 +140,13 @@ pub fn conduct(args: &Args) -> Result<String, String> {
 
 /// Runs `elections` trials with the given settings. The `n`th trial uses the same logs, links and disks regardless of
 /// the settings.
-#[must_use]
-pub fn hold_all(election: &Election, environment: &TrialConfig, seed: u64, elections: u64, jobs: usize) -> Point {
+pub(crate) fn hold_all(
+    election: &Election,
+    environment: &TrialConfig,
+    seed: u64,
+    elections: u64,
+    jobs: usize,
+) -> Point {
     let mut rng = Rng::seeded(seed);
     let seeds: Vec<u64> = (0..elections).map(|_| rng.u64()).collect();
     let outcomes = run_parallel(elections, jobs, |n| trial::hold(election, environment, seeds[n as usize]));
@@ -158,8 +165,7 @@ pub fn hold_all(election: &Election, environment: &TrialConfig, seed: u64, elect
 
 impl Election {
     /// Returns settings with an election timeout between `low` and `high` milliseconds.
-    #[must_use]
-    pub fn between(low: u64, high: u64, pre_vote: bool) -> Self {
+    pub(crate) fn between(low: u64, high: u64, pre_vote: bool) -> Self {
         let (timeout, longest) = (Duration::from_millis(low), Duration::from_millis(high));
         Self { timeout, spread: longest.saturating_sub(timeout), pre_vote }
     }

@@ -3,11 +3,11 @@
 use lictor_core::gossip::Options;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
+use lictor_sim::shared::{Stream, stream};
 
 use super::network::{Network, Observation, ObservationKind};
-use crate::experiment::run_parallel;
 use crate::experiment::sample::Sample;
-use crate::world::kernel::rng::{Stream, stream};
+use crate::parallel::run_parallel;
 
 /// Time that a pool runs before the measurement.
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -28,26 +28,26 @@ const DEATH_ROUNDS: usize = 2;
 
 /// The results for one pool size.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Point {
+pub(crate) struct Point {
     /// Number of members.
-    pub size: usize,
+    pub(crate) size: usize,
     /// Time from firing an event until half of the members had received it.
-    pub half: Sample,
+    pub(crate) half: Sample,
     /// Time from firing an event until 99 % of the members had received it.
-    pub most: Sample,
+    pub(crate) most: Sample,
     /// Time from firing an event until all members had received it.
-    pub all: Sample,
+    pub(crate) all: Sample,
     /// The number of events that had not reached every member when their broadcast ended. The remaining members had to
     /// rely on push/pull.
-    pub by_exchange: usize,
+    pub(crate) by_exchange: usize,
     /// Time from a member's failure until it was first suspected.
-    pub suspected: Sample,
+    pub(crate) suspected: Sample,
     /// Time from a member's failure until it was first declared dead.
-    pub first: Sample,
+    pub(crate) first: Sample,
     /// Time from a member's failure until all members knew of it.
-    pub known: Sample,
+    pub(crate) known: Sample,
     /// Average packets per member per second, multiplied by 1,000.
-    pub packets_millis: u64,
+    pub(crate) packets_millis: u64,
 }
 
 /// The times that an event took to reach half, 99 % and all of the members.
@@ -57,7 +57,6 @@ type Spread = [Option<Duration>; 3];
 type Detection = [Option<Duration>; 3];
 
 /// Measures `pools` pools of `size` members each.
-#[must_use]
 pub(super) fn measure(size: usize, pools: u64, seed: u64, jobs: usize, options: &Options) -> Point {
     let mut rng = Rng::seeded(seed ^ size as u64);
     let seeds: Vec<u64> = (0..pools).map(|_| rng.u64()).collect();

@@ -45,15 +45,11 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 500)]
     seeds: u64,
     /// Time limit for finding one bug
-    #[arg(long, value_name = "TIME", default_value = "300", value_parser = parse_whole_seconds)]
+    #[arg(long, value_name = "TIME", default_value = "300", value_parser = crate::time::parse_seconds)]
     timeout: u64,
     /// Also search for bugs that an earlier run has already found
     #[arg(long)]
     again: bool,
-}
-
-fn parse_whole_seconds(text: &str) -> Result<u64, &'static str> {
-    crate::seed_options::parse_time(text).map(|time| time.as_secs())
 }
 
 /// A cached search result.
@@ -86,19 +82,7 @@ impl Results {
 }
 
 /// Plants the bugs and prints a table of results. Fails if a bug is not found or cannot be planted.
-pub(super) fn run(args: &Args) -> ExitCode {
-    match try_all(args) {
-        Ok(0) => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(why) => {
-            complain!("error: {why}");
-            ExitCode::from(2)
-        }
-    }
-}
-
-/// Searches for each selected bug, and returns the number of bugs that were not found.
-fn try_all(args: &Args) -> Result<usize, String> {
+pub(super) fn run(args: &Args) -> Result<ExitCode, String> {
     let begin = Instant::now();
     let root = crate::workspace::root()?;
     let mut all = patch::read_all(&root.join("sim/mutants"))?;
@@ -116,7 +100,7 @@ fn try_all(args: &Args) -> Result<usize, String> {
     let due: Vec<usize> = selected.iter().copied().filter(|bug| args.again || !is_known(*bug)).collect();
     let mut missed = BTreeMap::new();
     if !due.is_empty() {
-        let builds = Builds::new(&tree, folder.join("build"));
+        let builds = Builds::new(&tree, folder.join("build"), "lictor-sim");
         let baseline = folder.join("lictor-sim");
         let merged = builds.merged(&changes, &baseline)?;
         let trial = Trial::new(baseline, args.seeds, Duration::from_secs(args.timeout));
@@ -147,7 +131,7 @@ fn try_all(args: &Args) -> Result<usize, String> {
     for (bug, why) in &missed {
         complain!("\nNOT FOUND {}: {}\n{why}", all[*bug].name, all[*bug].bug);
     }
-    Ok(missed.len())
+    Ok(if missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the files that each mutant's patch changes. If any patches do not apply, fails with a list of those mutants.

@@ -8,10 +8,10 @@ use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID};
 use lictor_core::gossip::{Member, State};
 use lictor_core::id::Index;
 use lictor_core::store::Store;
+use lictor_sim::World;
+use lictor_sim::shared::host_at;
 
 use super::setup::{CHECK_ID, SERVICE_ID};
-use crate::world::kernel::World;
-use crate::world::kernel::host::host_at;
 
 /// The state that the cluster must reach in a phase.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Expected {
 impl Expected {
     /// Creates the initial state, in which no host is affected by a fault or separated from the others.
     pub(super) fn new(world: &World) -> Self {
-        Self { is_affected: vec![false; world.host_count()], is_separated: false, servers: world.plan.servers() }
+        Self { is_affected: vec![false; world.host_count()], is_separated: false, servers: world.server_count() }
     }
 
     /// Records that these hosts are down or cut off.
@@ -138,7 +138,7 @@ impl<'a> Observer<'a> {
     fn count_wrong_nodes(&mut self, world: &World, store: &Store) -> usize {
         let expected = self.expected;
         let is_right = |host: usize| {
-            let node = &world.hosts[host].config.name;
+            let node = world.node_name(host);
             let health = if expected.is_unreachable(host) { CRITICAL } else { PASSING };
             has_status(store, node, SERF_CHECK_ID, health)
                 && store.service(node, SERVICE_ID).is_some()
@@ -155,7 +155,7 @@ impl<'a> Observer<'a> {
         };
         self.searched = store.catalog_changed();
         let expected = self.expected;
-        let is_failed = |host: &usize| has_status(store, &world.hosts[*host].config.name, SERF_CHECK_ID, CRITICAL);
+        let is_failed = |host: &usize| has_status(store, world.node_name(*host), SERF_CHECK_ID, CRITICAL);
         self.false_failures.extend(expected.hosts().filter(|host| !expected.is_affected(*host)).filter(is_failed));
     }
 }

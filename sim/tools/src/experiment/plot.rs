@@ -10,42 +10,42 @@ use plotters::prelude::*;
 
 /// A titled figure with one or more panels.
 #[derive(Clone, Debug)]
-pub struct Figure {
+pub(crate) struct Figure {
     /// Title above all panels.
-    pub title: String,
+    pub(crate) title: String,
     /// Panels, from top to bottom.
-    pub panels: Vec<Panel>,
+    pub(crate) panels: Vec<Panel>,
 }
 
 /// A line chart with two axes.
 #[derive(Clone, Debug)]
-pub struct Panel {
+pub(crate) struct Panel {
     /// Title of the panel.
-    pub title: String,
+    pub(crate) title: String,
     /// Horizontal axis.
-    pub x: Axis,
+    pub(crate) x: Axis,
     /// Vertical axis.
-    pub y: Axis,
+    pub(crate) y: Axis,
     /// Lines, in the order of the legend.
-    pub lines: Vec<Line>,
+    pub(crate) lines: Vec<Line>,
     /// The corner for the legend. Choose a corner in which the legend hides no line.
-    pub legend: Legend,
+    pub(crate) legend: Legend,
 }
 
 /// An axis of a chart.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Axis {
+pub(crate) struct Axis {
     /// The label, which names the quantity and its unit.
-    pub label: String,
+    pub(crate) label: String,
     /// The range of the axis. On a logarithmic axis, both ends must be greater than 0.
-    pub range: Range<f64>,
+    pub(crate) range: Range<f64>,
     /// Whether the axis is linear or logarithmic.
-    pub scale: Scale,
+    pub(crate) scale: Scale,
 }
 
 /// Scale of an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scale {
+pub(crate) enum Scale {
     /// Equal distances represent equal differences.
     Linear,
     /// Equal distances represent equal ratios.
@@ -54,16 +54,16 @@ pub enum Scale {
 
 /// A named line.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Line {
+pub(crate) struct Line {
     /// Name in the legend.
-    pub name: String,
+    pub(crate) name: String,
     /// Points of the line.
-    pub points: Vec<(f64, f64)>,
+    pub(crate) points: Vec<(f64, f64)>,
 }
 
 /// Corner of the legend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Legend {
+pub(crate) enum Legend {
     /// Bottom right.
     LowerRight,
     /// Top right.
@@ -91,7 +91,7 @@ const COLOURS: [RGBColor; 7] = [
 ///
 /// # Errors
 /// Returns an error message if an axis has an empty range, or is logarithmic and does not start above 0.
-pub fn svg(figure: &Figure) -> Result<String, String> {
+pub(crate) fn svg(figure: &Figure) -> Result<String, String> {
     for panel in &figure.panels {
         panel.x.check()?;
         panel.y.check()?;

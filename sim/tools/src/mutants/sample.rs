@@ -5,10 +5,9 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::Mutex;
-use std::thread;
 
 use lictor_core::rng::Rng;
+use lictor_sim::swarm::processors;
 use serde::Deserialize;
 
 use super::build::Builds;
@@ -16,6 +15,7 @@ use super::merge::Files;
 use super::probe::{self, Verdict};
 use super::tree::Tree;
 use crate::line_coverage::{self, Lines};
+use crate::parallel::run_parallel;
 use crate::rust_source::{begins_formatting, begins_function, blocks};
 use crate::workspace;
 
@@ -30,7 +30,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 150)]
     count: usize,
     /// CPU time limit for each mutant
-    #[arg(long, value_name = "TIME", default_value = "120", value_parser = super::parse_whole_seconds)]
+    #[arg(long, value_name = "TIME", default_value = "120", value_parser = crate::time::parse_seconds)]
     seconds: u64,
     /// Search only for the mutants with these numbers, for example to give earlier survivors more time
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
@@ -122,7 +122,8 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
         Ok(verdict)
     };
     say!("| number | place | change | result |\n|---:|---|---|---|");
-    let verdicts = in_parallel(&built, search)?;
+    let verdicts = run_parallel(built.len() as u64, processors(), |n| search(built[n as usize]));
+    let verdicts = verdicts.into_iter().collect::<Result<Vec<_>, String>>()?;
     let count = |wanted: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| wanted(verdict)).count();
     say!(
         "\n{} of {} mutants were detected, {} survived, and {} are on lines that no scenario executes",
@@ -135,7 +136,7 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     Ok(())
 }
 
-/// Builds a simulator at the path `simulator`, including every candidate mutation that compiles. Returns the sorted
+/// Builds this program at the path `simulator`, including every candidate mutation that compiles. Returns the sorted
 /// indexes of those candidates. Reuses an earlier build if there is one.
 fn build(tree: &Tree, candidates: &[Mutation], simulator: &Path) -> Result<Vec<usize>, String> {
     let list = simulator.with_extension("json");
@@ -147,7 +148,8 @@ fn build(tree: &Tree, candidates: &[Mutation], simulator: &Path) -> Result<Vec<u
     let changed =
         |mutation: &Mutation| Files::from([(mutation.file.clone(), mutation.apply(&tree.text(&mutation.file)))]);
     let changes: Vec<Files> = candidates.iter().map(changed).collect();
-    let mut built = Builds::new(tree, simulator.with_file_name("build")).merged(&changes, simulator)?;
+    let mut built =
+        Builds::new(tree, simulator.with_file_name("build"), env!("CARGO_PKG_NAME")).merged(&changes, simulator)?;
     built.sort_unstable();
     built.dedup();
     std::fs::write(&list, format!("{built:?}")).map_err(|why| format!("cannot write {}: {why}", list.display()))?;
@@ -173,20 +175,6 @@ fn list_command(tree: &Path) -> Command {
     let mut cargo = workspace::cargo(tree, &tree.with_file_name("build"));
     cargo.args(["mutants", "--list", "--json"]).args(PACKAGES.iter().flat_map(|package| ["--package", package]));
     cargo
-}
-
-/// Runs `search` for all mutants in parallel, with one thread per CPU.
-fn in_parallel(
-    mutants: &[usize],
-    search: impl Fn(usize) -> Result<Verdict, String> + Sync,
-) -> Result<Vec<Verdict>, String> {
-    let queue = Mutex::new(mutants.iter().copied());
-    let next = || queue.lock().expect("no thread panics while it holds the queue").next();
-    let work = || std::iter::from_fn(next).map(&search).collect::<Vec<_>>();
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..workspace::processors()).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("a worker does not panic")).collect()
-    })
 }
 
 #[cfg(test)]

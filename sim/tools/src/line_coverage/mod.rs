@@ -53,7 +53,7 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     let root = crate::workspace::root()?;
     let selected = measured().filter(|name| args.only.is_empty() || args.only.iter().any(|only| only == name));
     let profiler = profile::Profiler::build(&root, folder(&root), args.llvm.clone())?;
-    profiler.run_all(selected.collect(), args.seeds)?;
+    profiler.run_all(&selected.collect::<Vec<_>>(), args.seeds)?;
     let mut all = Lines::default();
     for scenario in measured().filter(|name| profile_path(&root, name).exists()) {
         all.add(&read_profile(&root, scenario)?);
@@ -77,6 +77,6 @@ fn profile_path(root: &Path, scenario: &str) -> PathBuf {
 fn read_profile(root: &Path, scenario: &str) -> Result<Lines, String> {
     let path = profile_path(root, scenario);
     let text = std::fs::read_to_string(&path)
-        .map_err(|why| format!("cannot read {}: {why}; run `lictor-sim coverage` first", path.display()))?;
+        .map_err(|why| format!("cannot read {}: {why}; run `lictor-sim-tools coverage` first", path.display()))?;
     Ok(Lines::parse(&text, root))
 }

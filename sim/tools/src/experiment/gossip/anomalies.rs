@@ -8,14 +8,14 @@
 use lictor_core::gossip::Options;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
+use lictor_sim::shared::{Stream, stream};
 
 use super::network::{Network, ObservationKind};
-use crate::experiment::run_parallel;
 use crate::experiment::sample::Sample;
-use crate::world::kernel::rng::{Stream, stream};
+use crate::parallel::run_parallel;
 
 /// Number of members, as in the paper.
-pub const MEMBERS: usize = 128;
+pub(crate) const MEMBERS: usize = 128;
 /// Duration of a test, as in the paper.
 const TEST: Duration = Duration::from_secs(120);
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -28,51 +28,50 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pattern in which slow members alternately stall and run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rhythm {
+pub(crate) struct Rhythm {
     /// Duration of each stall (D in the paper).
-    pub silent: Duration,
+    pub(crate) silent: Duration,
     /// Running time between stalls (I in the paper).
-    pub working: Duration,
+    pub(crate) working: Duration,
 }
 
 /// Result of one test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// Number of times that any member declared a healthy member dead.
-    pub false_positives: u64,
+    pub(crate) false_positives: u64,
     /// The number of times that a healthy member wrongly declared another member dead.
-    pub by_healthy: u64,
+    pub(crate) by_healthy: u64,
     /// Time until the real failure was first detected. Only detections by healthy members count.
-    pub first: Option<Duration>,
+    pub(crate) first: Option<Duration>,
     /// Time from the failure until all healthy members knew of it.
-    pub known: Option<Duration>,
+    pub(crate) known: Option<Duration>,
     /// Packets sent during the test.
-    pub packets: u64,
+    pub(crate) packets: u64,
     /// Bytes sent during the test.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// The combined results of several tests. The tests share the same configuration and the same number of slow members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Total {
+pub(crate) struct Total {
     /// Number of false positives.
-    pub false_positives: u64,
+    pub(crate) false_positives: u64,
     /// Number of false positives that healthy members raised.
-    pub by_healthy: u64,
+    pub(crate) by_healthy: u64,
     /// For each test, the time until the failure was first detected.
-    pub first: Sample,
+    pub(crate) first: Sample,
     /// For each test, the time until all healthy members knew of the failure.
-    pub known: Sample,
+    pub(crate) known: Sample,
     /// Number of packets sent.
-    pub packets: u64,
+    pub(crate) packets: u64,
     /// Number of bytes sent.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Total {
     /// Combines the results of several tests.
-    #[must_use]
-    pub fn of(outcomes: &[Outcome]) -> Self {
+    pub(crate) fn of(outcomes: &[Outcome]) -> Self {
         let sum = |count: fn(&Outcome) -> u64| outcomes.iter().map(count).sum();
         Self {
             false_positives: sum(|outcome| outcome.false_positives),
@@ -87,7 +86,6 @@ impl Total {
 
 /// Runs `repetitions` tests for each stall pattern. `slow` is the number of slow members. The `n`th test uses the same
 /// members, latencies and failures regardless of `options`.
-#[must_use]
 pub(super) fn test_all(
     options: &Options,
     slow: usize,
@@ -148,7 +146,6 @@ const BETWEEN_DEATHS: (Duration, Duration) = (Duration::from_secs(5), Duration::
 
 /// Measures failure detection in pools without slow members. `pools` is the number of pools. Returns two samples: the
 /// time until the first member detected each failure, and the time until all members did.
-#[must_use]
 pub(super) fn quiet_deaths(options: &Options, pools: u64, seed: u64, jobs: usize) -> (Sample, Sample) {
     let mut rng = Rng::seeded(seed);
     let seeds: Vec<u64> = (0..pools).map(|_| rng.u64()).collect();

@@ -1,11 +1,13 @@
 //! Builds the instrumented simulator, and records one profile for each scenario.
 
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
-use std::{fs, thread};
 
+use lictor_sim::swarm::processors;
+
+use crate::parallel::run_parallel;
 use crate::workspace::output;
 
 /// A compiler wrapper that instruments the crates of the workspace. `RUSTFLAGS` would instrument all dependencies too, and
@@ -43,14 +45,10 @@ impl Profiler {
 
     /// Profiles the scenarios with one process per CPU. Threads within one process would contend for the coverage
     /// counters.
-    pub(super) fn run_all(&self, scenarios: Vec<&str>, seeds: u64) -> Result<(), String> {
-        let queue = Mutex::new(scenarios.into_iter());
-        let next = || queue.lock().expect("no thread panics while it holds the queue").next();
-        let work = || std::iter::from_fn(next).try_for_each(|scenario| self.run(scenario, seeds));
-        thread::scope(|scope| {
-            let workers: Vec<_> = (0..crate::workspace::processors()).map(|_| scope.spawn(work)).collect();
-            workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
-        })
+    pub(super) fn run_all(&self, scenarios: &[&str], seeds: u64) -> Result<(), String> {
+        run_parallel(scenarios.len() as u64, processors(), |n| self.run(scenarios[n as usize], seeds))
+            .into_iter()
+            .collect()
     }
 
     /// Runs the seeds of one scenario and writes `SCENARIO.lcov`.

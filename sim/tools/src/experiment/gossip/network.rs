@@ -17,8 +17,7 @@ use lictor_core::gossip::{
 use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
-
-use crate::world::kernel::rng::{RngExt as _, Stream, stream};
+use lictor_sim::shared::{RngExt as _, Stream, stream};
 
 /// Latency of a packet, in microseconds.
 const LATENCY_US: (u64, u64) = (500, 1_500);

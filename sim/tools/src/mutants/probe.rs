@@ -1,8 +1,8 @@
 //! Runs seeds until one detects a mutant (an automatically generated bug) or the CPU time budget runs out.
 //!
-//! The `sample` command uses a simulator build that contains all mutants. It runs that build's hidden `probe` command
-//! with one mutant enabled. The `probe` process measures its own CPU time, so other load on the machine does not affect
-//! the result.
+//! The `sample` command uses a build of this program that contains all mutants. It runs that build's hidden `probe`
+//! command with one mutant enabled. The `probe` process measures its own CPU time, so other load on the machine does not
+//! affect the result.
 
 use std::fmt;
 use std::path::Path;
@@ -16,7 +16,7 @@ use lictor_sim::run::{Kernel, run as run_plan};
 use lictor_sim::scenario::{ScenarioName, Size};
 
 use super::trial::{limited, with};
-use crate::workspace::{self, processor_seconds};
+use crate::time::processor_seconds;
 
 /// The CPU time limit of a single seed, in seconds. A seed that exceeds the limit is assumed to be in an infinite loop.
 const HANG_SECONDS: f64 = 60.0;
@@ -30,6 +30,8 @@ pub(crate) struct Args {
     scenarios: Vec<ScenarioName>,
     #[arg(long)]
     seconds: u64,
+    #[arg(long, default_value_t = 0)]
+    first_seed: u64,
 }
 
 /// The result of trying to detect one mutant (an injected bug) with the simulator.
@@ -60,15 +62,18 @@ pub(super) fn search(simulator: &Path, mutant: usize, scenarios: &[&str], second
     if scenarios.is_empty() {
         return Ok(Verdict::NotExecuted);
     }
-    let mut probe = limited(&with(Command::new(simulator), Some(mutant)));
-    probe.args(["probe", "--scenarios", &scenarios.join(","), "--seconds", &seconds.to_string()]);
-    let output = probe.output().map_err(|why| format!("cannot run {}: {why}", simulator.display()))?;
-    let verdict = verdict(&String::from_utf8_lossy(&output.stdout)).ok_or_else(|| {
-        format!("`lictor-sim probe` did not start testing the mutant: {}", String::from_utf8_lossy(&output.stderr))
-    })?;
-    if let Verdict::Found { scenario, seed, .. } = &verdict {
-        workspace::output(Command::new(simulator).args(["run", "--scenario", scenario, "--seed", seed]))
-            .map_err(|_| format!("seed {seed} of {scenario} fails even without a mutant: fix that failure first"))?;
+    let probe = |mutant: Option<usize>, scenarios: &str, first_seed: &str, seconds: u64| {
+        let mut probe = limited(&with(Command::new(simulator), mutant));
+        probe.args(["probe", "--scenarios", scenarios, "--first-seed", first_seed, "--seconds", &seconds.to_string()]);
+        let output = probe.output().map_err(|why| format!("cannot run {}: {why}", simulator.display()))?;
+        verdict(&String::from_utf8_lossy(&output.stdout))
+            .ok_or_else(|| format!("`probe` did not start a seed: {}", String::from_utf8_lossy(&output.stderr)))
+    };
+    let verdict = probe(Some(mutant), &scenarios.join(","), "0", seconds)?;
+    if let Verdict::Found { scenario, seed, .. } = &verdict
+        && matches!(probe(None, scenario, seed, 0)?, Verdict::Found { .. })
+    {
+        return Err(format!("seed {seed} of {scenario} fails even without a mutant: fix that failure first"));
     }
     Ok(verdict)
 }
@@ -85,12 +90,12 @@ fn verdict(output: &str) -> Option<Verdict> {
     Some(Verdict::Found { scenario: words.next()?, seed: words.next()?, seconds: words.next()?, found_by })
 }
 
-/// Runs seeds until one fails or the time is used up. Each scenario gets an equal share of the time.
+/// Runs at least one seed, and more until one fails or the time is used up. Each scenario gets an equal share of the time.
 pub(crate) fn run(args: Args) {
     let (progress, seeds) = mpsc::channel();
     let runner = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
-        let mut shares: Vec<_> = args.scenarios.iter().map(|scenario| (*scenario, 0, 0.0_f64)).collect();
-        while processor_seconds() < args.seconds as f64 {
+        let mut shares: Vec<_> = args.scenarios.iter().map(|scenario| (*scenario, args.first_seed, 0.0_f64)).collect();
+        loop {
             let least = shares.iter_mut().min_by(|one, other| one.2.total_cmp(&other.2));
             let (scenario, seed, used) = least.expect("at least one scenario is required");
             let begin = processor_seconds();
@@ -102,8 +107,10 @@ pub(crate) fn run(args: Args) {
             }
             *seed += 1;
             *used += processor_seconds() - begin;
+            if processor_seconds() >= args.seconds as f64 {
+                return say!("passed");
+            }
         }
-        say!("passed");
     });
     // Detach the thread, so that the process can exit while a seed is stuck in a loop.
     drop(runner.expect("the probe thread should start"));

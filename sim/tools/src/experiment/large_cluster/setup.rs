@@ -6,12 +6,12 @@ use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::config::Config;
 use lictor_core::io::{CheckResult, Input};
 use lictor_core::time::Duration;
+use lictor_sim::plan::{HostPlan, NetworkPlan, Plan};
+use lictor_sim::shared::address;
+use lictor_sim::workload::{CheckRunEvent, Workload};
+use lictor_sim::{CheckOutcome, World};
 
 use super::Args;
-use crate::world::kernel::host::address;
-use crate::world::kernel::plan::{HostPlan, NetworkPlan, Plan};
-use crate::world::kernel::workload::{CheckRunEvent, Workload};
-use crate::world::kernel::{CheckOutcome, World};
 
 /// ID of the service on each agent.
 pub(super) const SERVICE_ID: &str = "app";
@@ -54,7 +54,7 @@ pub(super) fn world(args: &Args) -> World {
         workloads: BTreeMap::new(),
         ..Plan::draw(args.seed, "bench")
     };
-    World::new(&plan, None, vec![Box::new(HealthyServices { servers: args.servers })], Vec::new())
+    World::without_checkers(&plan, Box::new(HealthyServices { servers: args.servers }))
 }
 
 /// The workload: one service for each agent, with a TCP check that always passes.
@@ -85,10 +85,6 @@ impl Workload for HealthyServices {
             checks: vec![check],
             ..ServiceDefinition::default()
         });
-    }
-
-    fn begin(&mut self, _: &mut World) -> CheckOutcome {
-        Ok(())
     }
 
     fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {

@@ -35,14 +35,3 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
         errors => Err(errors.to_owned()),
     }
 }
-
-/// Returns the default number of parallel runs.
-pub(crate) fn processors() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
-}
-
-/// Returns the CPU time that this process has used, in seconds.
-pub(crate) fn processor_seconds() -> f64 {
-    let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
-}

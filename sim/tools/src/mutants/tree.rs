@@ -12,7 +12,7 @@ use super::patch::Mutant;
 const SOURCES: [&str; 7] = ["core/", "http/types/", "http/api/", "http/client/", "sim/", "Cargo.", ".cargo/"];
 
 /// The path prefixes within `SOURCES` that do not affect the results.
-const EXCLUDED: [&str; 2] = ["sim/mutants/", "sim/src/commands/mutants/"];
+const EXCLUDED: [&str; 2] = ["sim/mutants/", "sim/tools/"];
 
 /// A copy of all files that git tracks, together with their original contents.
 #[derive(Debug)]

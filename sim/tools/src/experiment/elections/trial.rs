@@ -12,12 +12,10 @@ use lictor_core::raft::{
 };
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
+use lictor_sim::plan::NetworkPlan;
+use lictor_sim::shared::{Net, RngExt as _, Stream, address, peer, server_of, stream};
 
 use super::{Election, TrialConfig};
-use crate::world::kernel::host::{address, peer, server_of};
-use crate::world::kernel::net::Net;
-use crate::world::kernel::plan::NetworkPlan;
-use crate::world::kernel::rng::{RngExt as _, Stream, stream};
 
 /// Size of the cluster, including the crashed leader.
 const SERVERS: usize = 5;
@@ -32,16 +30,16 @@ const LAST_HEARTBEAT: Instant = Instant::from_millis(1);
 
 /// Result of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// Time from the crash until a new leader was elected, or `None` if the trial timed out.
-    pub downtime: Option<Duration>,
+    pub(crate) downtime: Option<Duration>,
     /// Number of terms that were started.
-    pub terms: u64,
+    pub(crate) terms: u64,
     /// The number of times that the winner's election timeout expired. A value above 1 means that an earlier attempt
     /// got too few votes or pre-votes.
-    pub attempts: u64,
+    pub(crate) attempts: u64,
     /// Time that the winner needed to get a majority, measured from the start of its term.
-    pub ballot: Option<Duration>,
+    pub(crate) ballot: Option<Duration>,
 }
 
 /// Event of the simulation.

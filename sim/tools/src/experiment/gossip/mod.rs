@@ -14,32 +14,33 @@ use std::path::{Path, PathBuf};
 
 use lictor_core::gossip::Options;
 use lictor_core::time::Duration;
+use lictor_sim::swarm::processors;
 
 use super::plot::{self, Figure};
 use super::sample::Sample;
 
-pub use anomalies::{MEMBERS, Outcome, Rhythm, Total};
-pub use spread::Point;
+pub(crate) use anomalies::{MEMBERS, Outcome, Rhythm, Total};
+pub(crate) use spread::Point;
 
 /// Options of the experiment.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Seed for the random number generator
     #[arg(long, default_value_t = 1)]
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Number of threads, which does not affect the results [default: one per CPU]
     #[arg(long)]
-    pub jobs: Option<usize>,
+    pub(crate) jobs: Option<usize>,
     /// Write the figures to this directory as SVG files
     #[arg(long, value_name = "DIR")]
-    pub svg: Option<PathBuf>,
+    pub(crate) svg: Option<PathBuf>,
     /// Number of members in the largest gossip pool. The pool size starts at 8 and doubles up to this number; 0 skips
     /// these measurements. Memory use grows quadratically, to about 9 GB at 4,096 members
     #[arg(long, default_value_t = 4_096)]
-    pub largest: usize,
+    pub(crate) largest: usize,
     /// Number of repetitions of each test with slow members; 0 skips these tests
     #[arg(long, default_value_t = 1)]
-    pub repetitions: u64,
+    pub(crate) repetitions: u64,
 }
 
 /// Size of the smallest pool.
@@ -61,33 +62,33 @@ const WORKING_MS: [u64; 2] = [64, 1_024];
 
 /// A named gossip configuration.
 #[derive(Clone, Debug)]
-pub struct Setting {
+pub(crate) struct Setting {
     /// The name shown in the tables.
-    pub name: String,
+    pub(crate) name: String,
     /// Gossip options.
-    pub options: Options,
+    pub(crate) options: Options,
 }
 
 /// The results for one configuration.
 #[derive(Clone, Debug)]
-pub struct Row {
+pub(crate) struct Row {
     /// The configuration that was tested.
-    pub setting: Setting,
+    pub(crate) setting: Setting,
     /// Results by the number of slow members.
-    pub by_slow: Vec<(usize, Total)>,
+    pub(crate) by_slow: Vec<(usize, Total)>,
     /// The results summed over all trials, regardless of how many members were slow.
-    pub total: Total,
+    pub(crate) total: Total,
     /// The failure detection times in pools without slow members, as
     /// `(time until one member knows, time until all members know)`.
-    pub quiet: (Sample, Sample),
+    pub(crate) quiet: (Sample, Sample),
 }
 
 /// Runs the experiment, and returns its tables.
 ///
 /// # Errors
 /// Returns an error message if a figure cannot be written.
-pub fn conduct(args: &Args) -> Result<String, String> {
-    let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+pub(crate) fn conduct(args: &Args) -> Result<String, String> {
+    let jobs = args.jobs.unwrap_or_else(processors);
     let mut text = String::new();
     if args.largest >= SMALLEST {
         let points = sizes(args, jobs);

@@ -4,7 +4,7 @@ use lictor_core::time::Duration;
 
 /// The durations of a set of trials. A trial that timed out counts as longer than all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// Durations of the completed trials, in ascending order.
     ended: Vec<Duration>,
     /// Number of trials.
@@ -13,7 +13,7 @@ pub struct Sample {
 
 impl Sample {
     /// Creates a sample from the duration of each trial. `None` represents a trial that timed out.
-    pub fn new(trials: impl IntoIterator<Item = Option<Duration>>) -> Self {
+    pub(crate) fn new(trials: impl IntoIterator<Item = Option<Duration>>) -> Self {
         let all: Vec<Option<Duration>> = trials.into_iter().collect();
         let trials = all.len();
         let mut ended: Vec<Duration> = all.into_iter().flatten().collect();
@@ -22,35 +22,30 @@ impl Sample {
     }
 
     /// Returns the number of trials.
-    #[must_use]
-    pub const fn trials(&self) -> usize {
+    pub(crate) const fn trials(&self) -> usize {
         self.trials
     }
 
     /// Returns the number of trials that timed out.
-    #[must_use]
-    pub const fn given_up(&self) -> usize {
+    pub(crate) const fn given_up(&self) -> usize {
         self.trials - self.ended.len()
     }
 
     /// Returns the given percentile of the durations, or `None` if too few trials completed.
-    #[must_use]
-    pub fn percentile(&self, percent: usize) -> Option<Duration> {
+    pub(crate) fn percentile(&self, percent: usize) -> Option<Duration> {
         let rank = (self.trials * percent).div_ceil(100).max(1);
         self.ended.get(rank - 1).copied()
     }
 
     /// Returns the mean, or `None` if the sample is empty or any trial timed out.
-    #[must_use]
-    pub fn mean(&self) -> Option<Duration> {
+    pub(crate) fn mean(&self) -> Option<Duration> {
         let count = u32::try_from(self.trials).ok().filter(|count| *count > 0)?;
         (self.given_up() == 0).then(|| self.ended.iter().sum::<Duration>() / count)
     }
 
     /// Returns the cumulative distribution. Each point is a time in milliseconds and the percentage of trials that had
     /// completed by then. There are about `steps` points, which always include the shortest and the longest time.
-    #[must_use]
-    pub fn distribution(&self, steps: usize) -> Vec<(f64, f64)> {
+    pub(crate) fn distribution(&self, steps: usize) -> Vec<(f64, f64)> {
         let point = |at: usize| (self.ended[at].as_secs_f64() * 1e3, 100.0 * (at + 1) as f64 / self.trials as f64);
         let stride = self.ended.len().div_ceil(steps.max(1)).max(1);
         let start = self.ended.first().map(|first| (first.as_secs_f64() * 1e3, 0.0));
