@@ -8,6 +8,8 @@ pub mod catalog;
 #[doc(hidden)]
 pub mod exec;
 pub mod history;
+#[doc(hidden)]
+pub mod provider;
 pub mod random;
 mod state;
 #[cfg(test)]

@@ -28,8 +28,6 @@ pub struct Timeline {
     /// The initial state, followed by one step per entry.
     steps: Vec<Step>,
     restores: Vec<Index>,
-    /// The states of other clusters whose images may be restored.
-    images: Vec<Arc<State>>,
 }
 
 impl Default for Timeline {
@@ -41,16 +39,7 @@ impl Default for Timeline {
 impl Timeline {
     /// Creates a timeline whose first entry follows `state.applied`.
     pub fn starting_from(state: State) -> Self {
-        Self {
-            steps: vec![Step { state: Arc::new(state), ..Step::default() }],
-            restores: Vec::new(),
-            images: Vec::new(),
-        }
-    }
-
-    /// Announces that an image of another cluster's state may be restored. See [`State::is_incomplete`].
-    pub fn add_image(&mut self, state: Arc<State>) {
-        self.images.push(state);
+        Self { steps: vec![Step { state: Arc::new(state), ..Step::default() }], restores: Vec::new() }
     }
 
     /// Applies the next entry. `command` is `None` for an entry that is internal to raft.
@@ -76,9 +65,11 @@ impl Timeline {
 
     /// Returns the state from which an image was saved. If that state is unknown, loads the image's rows.
     fn origin_of(&self, image: &Store) -> State {
-        let mut known = std::iter::once(self.at(image.index())).chain(&self.images);
+        let origin = self.at(image.index());
         let loaded = State::of(image);
-        let Some(origin) = known.find(|state| state.compare(image).is_ok()) else { return loaded };
+        if origin.compare(image).is_err() {
+            return loaded;
+        }
         // A secondary datacenter leaves the replicated ACL records out of its images.
         let mut origin = State::clone(origin);
         origin.acl = loaded.acl;

@@ -13,12 +13,11 @@ use lictor_sim::explain::Explanation;
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::shrink::{self, Shrunk};
-use lictor_sim::swarm::{self, Template};
+use lictor_sim::swarm::{self, Template, processors};
 use lictor_sim::{Plan, Simulation};
 use serde_json::{Value, json};
 
-use crate::seed_options::parse_time;
-use crate::workspace::processors;
+use crate::seed_options::{parse_time, quoted};
 use crate::{json_output, revision, summary};
 
 /// Maximum number of characters printed per event, except at the most verbose level.
@@ -448,10 +447,4 @@ fn save(what: &str, path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|why| format!("cannot write {}: {why}", path.display()))?;
     tell!("{:<8} {}", format!("{what}:"), path.display());
     Ok(())
-}
-
-/// Quotes a path for the shell, if necessary.
-fn quoted(path: &Path) -> String {
-    let quoter = shlex::Quoter::new().allow_nul(true);
-    quoter.quote(&path.to_string_lossy()).expect("only NUL can fail").into_owned()
 }

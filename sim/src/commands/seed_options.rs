@@ -43,6 +43,12 @@ pub(crate) fn save_failure(folder: &Path, stem: &str, plan: &str) {
     }
 }
 
+/// Quotes a path for the shell, if necessary.
+pub(crate) fn quoted(path: &Path) -> String {
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter.quote(&path.to_string_lossy()).expect("only NUL can fail").into_owned()
+}
+
 /// One of several disjoint parts of a range of seeds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shard {

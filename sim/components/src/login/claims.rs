@@ -8,10 +8,10 @@ use lictor_core::io::Input;
 use lictor_core::jwt::{Algorithm, Error, Jwt, KeySet};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
+use lictor_model::provider;
 use serde_json::{Value, json};
 
 use super::fixtures::{self, NANOSECOND, SECOND, UNBOUND, Verdict, as_root, log_in, method, sign, static_keys};
-use super::provider;
 use crate::harness::cluster::Cluster;
 use crate::harness::{CheckOutcome, RngExt as _};
 

@@ -10,12 +10,12 @@ use lictor_core::io::Input;
 use lictor_core::io::Notice;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
+use lictor_model::provider;
 use ring::signature::KeyPair as _;
 use serde_json::{Value, json};
 
 use super::fixtures::{self, NANOSECOND, NO_KEY, UNBOUND, Verdict, as_root, log_in, method, sign, timeless};
 use super::formats;
-use super::provider;
 use crate::harness::cluster::Cluster;
 use crate::harness::{CheckOutcome, RngExt as _};
 

@@ -5,7 +5,6 @@ mod claims;
 mod fetches;
 mod fixtures;
 mod formats;
-mod provider;
 mod rates;
 mod records;
 mod secondary;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::plan::{MAX_CLIENT_AGENTS, Plan, Scenario};
 use crate::report::{Failure, Report};
+use crate::seed_options::quoted;
 use crate::user_config::UserConfigs;
 
 /// The number of events in the report of a failure.
@@ -176,10 +177,4 @@ impl Case {
         complain!("build:   lictor-madsim {}", crate::revision::version());
         complain!("replay:  {} -v", self.command("run"));
     }
-}
-
-/// Quotes a path for the shell, if necessary.
-fn quoted(path: &Path) -> String {
-    let quoter = shlex::Quoter::new().allow_nul(true);
-    quoter.quote(&path.to_string_lossy()).expect("only NUL can fail").into_owned()
 }

@@ -1,12 +1,12 @@
 //! A simulated identity provider: it signs JWTs, rotates its keys, and serves them as a JSON Web Key Set (JWKS).
-//!
-//! All keys are Ed25519 keys, because Ed25519 signing needs no randomness.
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use lictor_core::jwt::MAX_JWT_BYTES;
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
+pub(super) use lictor_model::provider::FAR_FUTURE;
+use lictor_model::provider::{encode, key, pem};
+use ring::signature::KeyPair as _;
 use serde_json::{Value, json};
 
 use crate::check::login::{Attempt, Flaw, OPERATORS};
@@ -14,17 +14,11 @@ use crate::check::login::{Attempt, Flaw, OPERATORS};
 const ISSUER: &str = "https://provider.test";
 const AUDIENCE: &str = "lictor";
 
-/// A wall-clock time, in seconds, that no simulated clock reaches.
-pub(super) const FAR_FUTURE: u64 = 20_000_000_000;
-
 /// The number of the static key, used by auth methods that do not fetch keys. The rotating keys are numbered from 0.
 const FIXED_KEY: u64 = u64::MAX;
 
 /// The ID of a signing key that no auth method trusts.
 const UNKNOWN_KEY: u64 = u64::MAX - 1;
-
-/// The bytes that precede the key in the DER encoding of an Ed25519 `SubjectPublicKeyInfo`.
-const KEY_INFO_PREFIX: [u8; 12] = [0x30, 0x2A, 0x30, 0x05, 0x06, 0x03, 0x2B, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// A failure mode of the JWKS endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,22 +34,6 @@ pub(super) struct Provider {
     /// The number of the current signing key. The JWKS contains this key and the previous one.
     pub(super) current_key: u64,
     pub(super) outage: Option<Outage>,
-}
-
-/// Returns the key with this number.
-pub(super) fn key(number: u64) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(&number.to_be_bytes().repeat(4)).expect("any 32 bytes should be a valid seed")
-}
-
-/// Returns the public part of a key in PEM format.
-pub(super) fn pem(number: u64) -> String {
-    let der = STANDARD.encode([&KEY_INFO_PREFIX[..], key(number).public_key().as_ref()].concat());
-    format!("-----BEGIN PUBLIC KEY-----\n{der}\n-----END PUBLIC KEY-----\n")
-}
-
-/// Encodes the header or the payload of a JWT.
-pub(super) fn encode(part: &Value) -> String {
-    URL_SAFE_NO_PAD.encode(part.to_string())
 }
 
 /// Returns the `Config` of an auth method that trusts the provider.

@@ -6,23 +6,23 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::Value;
 
 /// A wall-clock time, in seconds, that no simulated clock reaches.
-pub(super) const FAR_FUTURE: u64 = 20_000_000_000;
+pub const FAR_FUTURE: u64 = 20_000_000_000;
 
 /// The bytes that precede the key in the DER encoding of an Ed25519 `SubjectPublicKeyInfo`.
 const KEY_INFO_PREFIX: [u8; 12] = [0x30, 0x2A, 0x30, 0x05, 0x06, 0x03, 0x2B, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// Returns the key with this number.
-pub(super) fn key(number: u64) -> Ed25519KeyPair {
+pub fn key(number: u64) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&number.to_be_bytes().repeat(4)).expect("any 32 bytes should be a valid seed")
 }
 
 /// Returns the public part of a key in PEM format.
-pub(super) fn pem(number: u64) -> String {
+pub fn pem(number: u64) -> String {
     let der = STANDARD.encode([&KEY_INFO_PREFIX[..], key(number).public_key().as_ref()].concat());
     format!("-----BEGIN PUBLIC KEY-----\n{der}\n-----END PUBLIC KEY-----\n")
 }
 
 /// Encodes the header or the payload of a JWT.
-pub(super) fn encode(part: &Value) -> String {
+pub fn encode(part: &Value) -> String {
     URL_SAFE_NO_PAD.encode(part.to_string())
 }
