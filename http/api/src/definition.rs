@@ -11,17 +11,17 @@ use lictor_core::api::catalog::{ServiceAddress, ServiceDetails, Weights};
 use serde_json::Value;
 
 use crate::fields::{self, DecodeError, Fields};
+use crate::schema::{self, Body};
 pub use lictor_core::registrations::validation::{judge_check, judge_service};
 
 /// Reads the weights and tagged addresses of a service. If a `Weights` object omits a weight, that weight defaults to
 /// `missing`.
-pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDetails>> {
-    let weights = fields.object("Weights", |fields| {
-        let weight = |name| if fields.has(name) { fields.number(name) } else { missing };
-        Weights { passing: weight("Passing"), warning: weight("Warning") }
-    });
-    let address = |fields: &Fields<'_>| ServiceAddress { address: fields.text("Address"), port: fields.number("Port") };
-    ServiceDetails::of(weights.unwrap_or_default(), fields.objects_by_name("TaggedAddresses", address))
+pub(crate) fn details(fields: Body<'_, schema::ServiceSettings>, missing: i64) -> Option<Box<ServiceDetails>> {
+    let weights = fields
+        .weights()
+        .read(|it| Weights { passing: it.passing().unwrap_or(missing), warning: it.warning().unwrap_or(missing) });
+    let addresses = fields.tagged_addresses().read(|it| ServiceAddress { address: it.address(), port: it.port() });
+    ServiceDetails::of(weights.unwrap_or_default(), addresses)
 }
 
 /// Parses a service and its checks. The checks in `Checks` come first, followed by the one in `Check`.
@@ -32,11 +32,11 @@ pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDe
 pub fn service(value: &Value) -> Result<ServiceDefinition, String> {
     // Consul 0.7 generates the IDs and names of a service's checks, and ignores `ID`. Later releases accept `CheckID` and `Name`.
     let is_named = |fields: &Fields<'_>| fields.has("CheckID") || !fields.has("ID");
-    let check = |fields: &Fields<'_>| {
+    let check = |fields: Body<'_, schema::EmbeddedCheck>| {
         fields.ignore(&["ID", "Name", "ServiceID", "Token"]);
-        if is_named(fields) { named_check(fields) } else { unnamed_check(fields) }
+        if is_named(&fields) { named_check(fields) } else { unnamed_check(fields) }
     };
-    fields::object_with_paths(value, |fields| service_with(fields, 0, check))
+    fields::object_with_paths(value, |fields| service_with(Body::new(fields), 0, check))
         .map_err(|why| named("service", value, &why, false))
 }
 
@@ -47,7 +47,7 @@ pub fn service(value: &Value) -> Result<ServiceDefinition, String> {
 /// Fails in the same cases as [`service`], except for unknown fields.
 pub fn service_in_file(value: &Value, one_of_many: bool) -> Result<ServiceDefinition, String> {
     let described = |why: DecodeError| named("service", value, &why, one_of_many);
-    let mut service = in_file(value, |fields| service_with(fields, 1, named_check)).map_err(described)?;
+    let mut service = in_file(value, |fields| service_with(Body::new(fields), 1, named_check)).map_err(described)?;
     if service.port == 0 {
         service.port = in_file(value, default_port).unwrap_or_default();
     }
@@ -70,25 +70,26 @@ fn default_port(fields: &Fields<'_>) -> i64 {
 
 /// Parses a service. If a `Weights` object omits a weight, that weight defaults to `missing_weight`.
 fn service_with(
-    fields: &Fields<'_>,
+    fields: Body<'_, schema::NewService>,
     missing_weight: i64,
-    check_of_service: impl Fn(&Fields<'_>) -> CheckDefinition,
+    check_of_service: impl Fn(Body<'_, schema::EmbeddedCheck>) -> CheckDefinition,
 ) -> ServiceDefinition {
     // `judge_service` rejects or reports these fields.
     fields.ignore(&["Kind", "Connect", "Proxy", "Ports", "SocketPath", "Locality"]);
-    let checks = fields.objects("Checks", &check_of_service).into_iter();
-    let checks = checks.chain(fields.object("Check", &check_of_service));
+    let checks = fields.checks().read(&check_of_service).into_iter();
+    let checks = checks.chain(fields.check().read(&check_of_service));
+    let settings = fields.settings();
     ServiceDefinition {
         checks: checks.collect(),
-        id: fields.text("ID"),
-        name: fields.text("Name"),
-        tags: tags(fields),
-        address: fields.text("Address"),
-        port: fields.number("Port"),
-        enable_tag_override: fields.flag("EnableTagOverride"),
-        meta: fields.pairs("Meta").unwrap_or_default(),
-        token: fields.text("Token"),
-        details: details(fields, missing_weight),
+        id: settings.id(),
+        name: fields.name(),
+        tags: settings.tags().or_else(|| fields.tag().map(|tag| vec![tag])),
+        address: settings.address(),
+        port: settings.port(),
+        enable_tag_override: settings.enable_tag_override(),
+        meta: settings.meta(),
+        token: fields.token(),
+        details: details(settings, missing_weight),
     }
 }
 
@@ -131,59 +132,53 @@ pub fn check_in_file(value: &Value, one_of_many: bool) -> Result<CheckDefinition
 fn standalone_check(fields: &Fields<'_>) -> CheckDefinition {
     // The Go client's type has both `ID` and `CheckID`, and `ID` takes precedence.
     fields.ignore(&["CheckID"]);
-    CheckDefinition { service_id: fields.text("ServiceID"), token: fields.text("Token"), ..named_check(fields) }
+    let fields = Body::<schema::NewCheck>::new(fields);
+    CheckDefinition { service_id: fields.service_id(), token: fields.token(), ..named_check(fields.definition()) }
 }
 
 /// Reads a check, including its ID and name.
-fn named_check(fields: &Fields<'_>) -> CheckDefinition {
+fn named_check(fields: Body<'_, schema::EmbeddedCheck>) -> CheckDefinition {
     CheckDefinition {
-        name: fields.text("Name"),
-        id: if fields.has("ID") { fields.check_id("ID") } else { fields.check_id("CheckID") },
+        name: fields.name(),
+        id: Body::<schema::NewCheck>::new(&fields).id().unwrap_or_else(|| fields.check_id()),
         ..unnamed_check(fields)
     }
-}
-
-/// Reads the tags. Configuration files may give a single tag as `tag`.
-fn tags(fields: &Fields<'_>) -> Option<Vec<String>> {
-    if fields.has("Tags") || !fields.has("Tag") {
-        return fields.texts("Tags");
-    }
-    Some(vec![fields.text("Tag")])
 }
 
 /// Check types from later Consul releases that Lictor does not support.
 const UNSUPPORTED_KINDS: [&str; 1] = ["OSService"];
 
 /// Reads all fields of a check except its ID and name.
-fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
+fn unnamed_check(fields: Body<'_, schema::EmbeddedCheck>) -> CheckDefinition {
     // `judge_check` reports the first two fields. The others apply only in some cases.
     fields.ignore(&["ExposedPort", "Type", "ScriptArgs", "H2PingUseTLS"]);
     for kind in UNSUPPORTED_KINDS.into_iter().filter(|kind| !fields.text(kind).is_empty()) {
         fields.refuse(format!("{kind} checks are not supported in this release"));
     }
+    let kind = fields.kind();
     let mut check = CheckDefinition {
         // If several durations are invalid, the first in this order is reported.
-        ttl: at_least(fields.nanos("TTL")),
-        interval: at_least(fields.nanos("Interval")),
-        timeout: positive(fields.nanos("Timeout")),
-        deregister_critical_service_after: positive(fields.nanos("DeregisterCriticalServiceAfter")),
-        notes: fields.text("Notes"),
-        status: fields.text("Status"),
-        script: fields.text("Script"),
-        args: fields.texts(if fields.has("Args") { "Args" } else { "ScriptArgs" }).unwrap_or_default(),
-        http: fields.text("HTTP"),
-        method: fields.text("Method"),
-        header: fields.lists("Header"),
-        body: fields.text("Body"),
-        tls_skip_verify: fields.flag("TLSSkipVerify"),
-        tcp: fields.text("TCP"),
-        docker_container_id: fields.text("DockerContainerID"),
-        shell: fields.text("Shell"),
+        ttl: at_least(kind.ttl()),
+        interval: at_least(fields.interval()),
+        timeout: positive(fields.timeout()),
+        deregister_critical_service_after: positive(fields.deregister_critical_service_after()),
+        notes: fields.notes(),
+        status: fields.status(),
+        script: kind.script(),
+        args: kind.args().unwrap_or_else(|| kind.script_args()),
+        http: kind.http(),
+        method: kind.method(),
+        header: kind.header(),
+        body: kind.body(),
+        tls_skip_verify: fields.tls_skip_verify(),
+        tcp: kind.tcp(),
+        docker_container_id: kind.docker_container_id(),
+        shell: kind.shell(),
         later: LaterKinds {
-            alias_service: fields.text("AliasService"),
-            alias_node: fields.text("AliasNode"),
-            grpc: fields.text("GRPC"),
-            grpc_use_tls: fields.flag("GRPCUseTLS"),
+            alias_service: kind.alias_service(),
+            alias_node: kind.alias_node(),
+            grpc: kind.grpc(),
+            grpc_use_tls: kind.grpc_use_tls(),
         },
         ..CheckDefinition::default()
     };
@@ -197,15 +192,15 @@ fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
 
 /// Reads the check options that have no dedicated field in `CheckDefinition`. `is_run` is false for TTL and alias
 /// checks, which the agent does not execute.
-fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
-    let number = |name: &str| {
-        u64::try_from(fields.number(name)).unwrap_or_else(|_| {
+fn options(fields: Body<'_, schema::EmbeddedCheck>, is_run: bool) -> CheckOptions {
+    let number = |name: &str, value: i64| {
+        u64::try_from(value).unwrap_or_else(|_| {
             fields.refuse(format!("{name} must be positive"));
             0
         })
     };
-    let repeats = |name: &str| {
-        let number = number(name);
+    let repeats = |name: &str, value: i64| {
+        let number = number(name, value);
         if number > 1 && !is_run {
             fields.refuse(format!(
                 "{name} is not supported for TTL and alias checks, because each update sets their status immediately"
@@ -213,17 +208,18 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
         }
         number
     };
+    let kind = fields.kind();
     let mut options = CheckOptions::default();
-    options.tls_server_name = fields.text("TLSServerName");
-    (options.udp, options.h2ping) = (fields.text("UDP"), fields.text("H2PING"));
-    options.h2ping_without_tls =
-        !options.h2ping.is_empty() && fields.has("H2PingUseTLS") && !fields.flag("H2PingUseTLS");
-    options.tcp_use_tls = fields.flag("TCPUseTLS");
-    options.disable_redirects = fields.flag("DisableRedirects");
-    options.output_max_size = number("OutputMaxSize");
-    options.success_before_passing = repeats("SuccessBeforePassing");
-    options.failures_before_warning = repeats("FailuresBeforeWarning");
-    options.failures_before_critical = repeats("FailuresBeforeCritical");
+    options.tls_server_name = fields.tls_server_name();
+    options.udp = kind.udp();
+    options.h2ping = kind.h2ping();
+    options.h2ping_without_tls = !options.h2ping.is_empty() && kind.h2ping_use_tls() == Some(false);
+    options.tcp_use_tls = kind.tcp_use_tls();
+    options.disable_redirects = kind.disable_redirects();
+    options.output_max_size = number("OutputMaxSize", fields.output_max_size());
+    options.success_before_passing = repeats("SuccessBeforePassing", fields.success_before_passing());
+    options.failures_before_warning = repeats("FailuresBeforeWarning", fields.failures_before_warning());
+    options.failures_before_critical = repeats("FailuresBeforeCritical", fields.failures_before_critical());
     options
 }
 

@@ -2,7 +2,8 @@
 //! counts as absent. Every value must have the right type. All type errors are collected and reported together, in
 //! Consul's wording.
 //!
-//! A parser defines the known fields of an object by asking for them. Any other field is an error, unless it is empty.
+//! A field is known once a parser has asked for it, usually through [`crate::schema`]. Any other field is an error,
+//! unless it is empty.
 
 mod unknown;
 
@@ -184,11 +185,6 @@ impl Fields<'_> {
         self.text_of("string", name)
     }
 
-    /// Reads a check ID. Consul's errors use a different type name for check IDs than for other strings.
-    pub(crate) fn check_id(&self, name: &str) -> String {
-        self.text_of("types.CheckID", name)
-    }
-
     /// Reads a string. `wanted` is the type name to use in errors, as in Consul.
     pub(crate) fn text_of(&self, wanted: &str, name: &str) -> String {
         match self.value(name) {
@@ -261,37 +257,29 @@ impl Fields<'_> {
         nanos.unwrap_or(0)
     }
 
-    /// Reads a list of strings, or returns `None` if the field is absent.
-    pub(crate) fn texts(&self, name: &str) -> Option<Vec<String>> {
-        let path = self.path_of(name);
-        self.value(name).map(|value| self.as_texts(value, &path))
+    /// Reads a list of strings. `wanted` is the type name to use in errors.
+    pub(crate) fn texts(&self, wanted: &str, name: &str) -> Vec<String> {
+        self.value(name).map_or_default(|value| self.as_texts(value, wanted, &self.path_of(name)))
     }
 
-    /// Reads a list of check IDs, or returns `None` if the field is absent.
-    pub(crate) fn check_ids(&self, name: &str) -> Option<Vec<String>> {
-        let path = self.path_of(name);
-        let elements = self.elements(self.value(name)?, &path).iter().enumerate();
-        Some(elements.map(|(at, value)| self.as_text(value, "types.CheckID", &format!("{path}[{at}]"))).collect())
-    }
-
-    /// Reads a map of strings, or returns `None` if the field is absent.
-    pub(crate) fn pairs(&self, name: &str) -> Option<BTreeMap<String, String>> {
+    /// Reads a map of strings.
+    pub(crate) fn pairs(&self, name: &str) -> BTreeMap<String, String> {
         self.entries(name, |value, path| self.as_text(value, "string", path))
     }
 
     /// Reads a map of lists of strings.
     pub(crate) fn lists(&self, name: &str) -> BTreeMap<String, Vec<String>> {
-        self.entries(name, |value, path| self.as_texts(value, path)).unwrap_or_default()
+        self.entries(name, |value, path| self.as_texts(value, "string", path))
     }
 
-    fn entries<T>(&self, name: &str, read: impl Fn(&Value, &str) -> T) -> Option<BTreeMap<String, T>> {
+    fn entries<T>(&self, name: &str, read: impl Fn(&Value, &str) -> T) -> BTreeMap<String, T> {
+        let Some(value) = self.value(name) else { return BTreeMap::new() };
         let path = self.path_of(name);
-        let value = self.value(name)?;
         let Value::Object(map) = value else {
             self.not_a_map(value, &path);
-            return None;
+            return BTreeMap::new();
         };
-        Some(map.iter().map(|(key, value)| (key.clone(), read(value, &format!("{path}[{}]", in_path(key))))).collect())
+        map.iter().map(|(key, value)| (key.clone(), read(value, &format!("{path}[{}]", in_path(key))))).collect()
     }
 
     /// Reads an object, or returns `None` if the field is absent.
@@ -306,7 +294,7 @@ impl Fields<'_> {
             Value::Null => None,
             value => self.as_object(value, (path.to_owned(), path.to_owned()), &read),
         };
-        let entries = self.entries(name, read).unwrap_or_default();
+        let entries = self.entries(name, read);
         entries.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
@@ -359,9 +347,9 @@ impl Fields<'_> {
         }
     }
 
-    fn as_texts(&self, value: &Value, path: &str) -> Vec<String> {
+    fn as_texts(&self, value: &Value, wanted: &str, path: &str) -> Vec<String> {
         let elements = self.elements(value, path).iter().enumerate();
-        elements.map(|(at, value)| self.as_text(value, "string", &format!("{path}[{at}]"))).collect()
+        elements.map(|(at, value)| self.as_text(value, wanted, &format!("{path}[{at}]"))).collect()
     }
 
     fn elements<'v>(&self, value: &'v Value, path: &str) -> &'v [Value] {
@@ -457,9 +445,9 @@ mod tests {
         object(&value, |fields| {
             assert_eq!((fields.number("N"), fields.number("Z")), (80, 0));
             assert!(fields.flag("B") && !fields.flag("Z"));
-            assert_eq!(fields.texts("T"), Some(vec!["x".to_owned(), String::new()]));
-            assert_eq!(fields.texts("Z"), None);
-            assert_eq!(fields.pairs("P").unwrap()["c"], "");
+            assert_eq!(fields.texts("string", "T"), ["x", ""]);
+            assert!(fields.texts("string", "Z").is_empty());
+            assert_eq!(fields.pairs("P")["c"], "");
             assert_eq!(fields.lists("L")["h"], ["v"]);
             assert_eq!((fields.nanos("S"), fields.nanos("I")), (60_000_000_000, 1500));
             assert_eq!((fields.nanos("M"), fields.nanos("Z")), (-5_000_000_000, 0));
@@ -484,9 +472,17 @@ mod tests {
                 "'F' expected type 'bool', got unconvertible type 'map[string]interface {}'",
             ),
             (json!(true), |f| _ = f.nanos("F"), "'F' expected type 'time.Duration', got unconvertible type 'bool'"),
-            (json!(1), |f| _ = f.check_id("F"), "'F' expected type 'types.CheckID', got unconvertible type 'float64'"),
-            (json!("x"), |f| _ = f.texts("F"), "'F': source data must be an array or slice, got string"),
-            (json!([1]), |f| _ = f.texts("F"), "'F[0]' expected type 'string', got unconvertible type 'float64'"),
+            (
+                json!(1),
+                |f| _ = f.text_of("types.CheckID", "F"),
+                "'F' expected type 'types.CheckID', got unconvertible type 'float64'",
+            ),
+            (json!("x"), |f| _ = f.texts("string", "F"), "'F': source data must be an array or slice, got string"),
+            (
+                json!([1]),
+                |f| _ = f.texts("string", "F"),
+                "'F[0]' expected type 'string', got unconvertible type 'float64'",
+            ),
             (json!("x"), |f| _ = f.pairs("F"), "'F' expected a map, got 'string'"),
             (json!({"k": 1}), |f| _ = f.pairs("F"), "'F[k]' expected type 'string', got unconvertible type 'float64'"),
             (json!(["x"]), |f| _ = f.objects("F", |_| ()), "'F[0]' expected a map, got 'string'"),

@@ -1,4 +1,4 @@
-//! The input and output types of the endpoint parsers: a route, a request (`Form`), and the resulting call.
+//! The input and output types of the endpoint parsers: a request (`Form`), and the resulting call.
 
 use std::cell::Cell;
 use std::mem::discriminant;
@@ -8,90 +8,19 @@ use bytes::Bytes;
 use http::{HeaderMap, Method};
 use lictor_core::api::acl::Permission;
 use lictor_core::api::{self, Reply};
+use lictor_types::routes;
+pub use lictor_types::routes::Route;
 
 use crate::json_limits::check_json_limits;
 use crate::params::Params;
 use crate::response::{HttpResponse, Refusal, Target};
+use crate::schema::Body;
 use crate::{fields, go_json};
-
-/// The route table: all routes, grouped by subject.
-pub(crate) type Table = &'static [(&'static str, &'static [Route])];
-
-/// A row of the route table: a path and its methods.
-#[derive(Debug)]
-pub struct Route {
-    /// The HTTP methods, separated by `, `.
-    pub(crate) methods: &'static str,
-    /// The path relative to `/v1/`. A trailing slash means that a variable part follows, such as a key or a service
-    /// name.
-    pub(crate) path: &'static str,
-    /// The documentation's placeholder for the variable part of the path. Includes any fixed suffix, as in
-    /// `<name>/execute`.
-    pub(crate) name: &'static str,
-    pub(crate) parse: fn(Form<'_>) -> Parsing,
-    /// The query parameters other than `token` and `pretty`, separated by spaces.
-    pub(crate) params: &'static str,
-    /// The permissions that the token needs, for the documentation.
-    pub(crate) needs: &'static str,
-    /// The documentation page that explains the route, relative to `docs/`.
-    pub(crate) page: &'static str,
-    /// A description of the route, for the documentation.
-    pub(crate) summary: &'static str,
-}
-
-impl Route {
-    /// Returns the fixed part of the path, relative to `/v1/`. It excludes any name that follows, such as the key after
-    /// `kv/`.
-    #[must_use]
-    pub const fn path(&self) -> &'static str {
-        self.path
-    }
-
-    /// Returns the variable part at the end of `path`, such as a key. Returns `None` if `path` does not match this
-    /// route.
-    pub(crate) fn name_in<'p>(&self, path: &'p [u8]) -> Option<&'p [u8]> {
-        path.strip_prefix(self.path.as_bytes()).filter(|name| name.is_empty() || self.path.ends_with('/'))
-    }
-
-    /// Returns the fixed text after the placeholder in the route's path, such as `/execute`.
-    pub(crate) fn name_suffix(&self) -> &'static str {
-        if self.name.ends_with('>') {
-            return "";
-        }
-        self.name.split_once('>').map_or("", |(_, end)| end)
-    }
-
-    /// Returns whether this route lists `method`.
-    pub(crate) fn has(&self, method: &Method) -> bool {
-        // Avoid splitting if possible: most routes have one method, and this runs for every request.
-        let has_several = self.methods.len() > "DELETE".len();
-        if has_several {
-            self.methods.split(", ").any(|own| own == method.as_str())
-        } else {
-            self.methods == method.as_str()
-        }
-    }
-
-    /// Returns whether this route lists the query parameter `name`.
-    pub(crate) fn takes(&self, name: &str) -> bool {
-        let is_read_option = matches!(name, "dc" | "stale" | "consistent" | "index" | "wait");
-        self.params.split(' ').any(|param| param == name || is_read_option && param == "reads")
-    }
-
-    /// Returns the methods of all routes with this path, for the `Allow` header.
-    pub(crate) fn allowed(&self, table: Table) -> String {
-        let of_path = table.iter().flat_map(|(_, routes)| *routes).filter(|route| route.path == self.path);
-        let mut methods: Vec<_> = of_path.map(|route| route.methods).collect();
-        methods.dedup();
-        methods.join(", ")
-    }
-}
 
 /// An HTTP request in the form that the endpoint parsers receive.
 #[derive(Clone, Copy)]
 pub(crate) struct Form<'f> {
     pub(crate) route: &'static Route,
-    pub(crate) table: Table,
     pub(crate) method: &'f Method,
     /// The variable part at the end of the path, such as a key or a service name. It may contain slashes or be empty.
     pub(crate) name: &'f [u8],
@@ -119,10 +48,12 @@ impl Form<'_> {
     /// Fails with status 405 if the matched route does not list the request's method.
     pub(crate) fn check_method(&self) -> Result<(), Refusal> {
         if self.route.has(self.method) {
-            Ok(())
-        } else {
-            Err(Refusal::wrong_method(self.method, self.route.allowed(self.table)))
+            return Ok(());
         }
+        let of_path = routes::ALL.iter().filter(|route| route.path == self.route.path);
+        let mut allowed: Vec<_> = of_path.map(|route| route.methods).collect();
+        allowed.dedup();
+        Err(Refusal::wrong_method(self.method, allowed.join(", ")))
     }
 
     /// Takes a JSON body like [`raw_body`](Self::raw_body). Fails if the body has too many values to be parsed.
@@ -137,7 +68,7 @@ impl Form<'_> {
     pub(crate) fn refuse_fields(&self) -> Result<(), Unparsed> {
         let body = self.body()?;
         if !body.trim_ascii().is_empty() {
-            decoded(&body, |_| ())?;
+            decoded(&body, |_: Body<'_, ()>| ())?;
         }
         Ok(())
     }
@@ -267,8 +198,8 @@ impl PartialEq for Shape {
 }
 
 /// Decodes a JSON object from a body. Fails if a field that `read` does not ask for has a value.
-pub(crate) fn decoded<T>(body: &Bytes, read: impl FnOnce(&fields::Fields<'_>) -> T) -> Result<T, Refusal> {
-    parsed(body, |value| fields::object(value, read))
+pub(crate) fn decoded<O, T>(body: &Bytes, read: impl FnOnce(Body<'_, O>) -> T) -> Result<T, Refusal> {
+    parsed(body, |value| fields::object(value, |fields| read(Body::new(fields))))
 }
 
 /// Parses a request body as JSON, and converts the value with the callback `read`. The callback takes a JSON value

@@ -21,7 +21,7 @@
 //! |---|---|
 //! | [`audit`] | the records of the audit log |
 //! | `translate` | **start here**: the steps from a request to a [`Question`] |
-//! | [`routes`], `reference` | the table of all routes, and the reference page and OpenAPI description generated from it |
+//! | [`routes`], `reference` | the router, and the reference page and OpenAPI description generated from the route table |
 //! | `change_stream`, `token_expansion`, `snapshot_download` | the sequences of calls that serve `/v1/changes`, `?expanded` and a remote snapshot |
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
 //! | `endpoints` | the parsers and JSON encoders for each group of endpoints |
@@ -56,11 +56,13 @@ mod options;
 pub mod params;
 mod question;
 mod read_params;
+#[cfg(test)]
 mod reference;
 mod respond;
 pub mod response;
 pub mod restrictions;
 pub mod routes;
+mod schema;
 mod snapshot_download;
 pub mod timestamp;
 mod token_expansion;
@@ -79,7 +81,6 @@ pub use json_limits::check_json_limits;
 pub use lictor_types::path;
 pub use options::{Options, Process, TlsSettings};
 pub use question::{Question, ReadHeaders};
-pub use reference::reference;
 pub use snapshot_download::SnapshotDownload;
 pub use token_expansion::TokenExpansion;
 pub use translate::{Api, Head, Peer, Routed, Translation};

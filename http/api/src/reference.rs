@@ -1,31 +1,31 @@
 //! Generates the route tables that follow the introduction in `docs/reference/http.md`.
 //!
-//! The submodules generate that page's other tables and `docs/reference/openapi.json`, from the route table and the files
-//! in `http/api/openapi/`. They are compiled only for tests, because the agent serves the checked-in description.
+//! The submodules generate that page's other tables and `docs/reference/openapi.json`, from the sources that
+//! `http/api/openapi/README.md` lists. This module is compiled only for tests, because the agent serves the checked-in
+//! description.
 
-#[cfg(test)]
 mod field_tables;
-#[cfg(test)]
+mod objects;
 mod openapi;
-#[cfg(test)]
 mod schema;
-#[cfg(test)]
 mod source;
-#[cfg(test)]
 mod tests;
 
 use std::fmt::Write as _;
 
-use crate::form::Route;
-use crate::routes::SUBJECTS;
+use lictor_types::routes::{self, Route};
+
+/// Returns the routes of each subject.
+fn subjects() -> impl Iterator<Item = (&'static str, &'static [Route])> {
+    routes::ALL.chunk_by(|one, other| one.subject == other.subject).map(|routes| (routes[0].subject, routes))
+}
 
 /// Returns all routes as Markdown, with one table for each subject.
-#[must_use]
-pub fn reference() -> String {
+fn route_tables() -> String {
     let mut tables = String::new();
-    for (subject, routes) in SUBJECTS {
+    for (subject, routes) in subjects() {
         let _ = write!(tables, "\n### {subject}\n\n| request and parameters | description | ACL |\n|---|---|---|\n");
-        for Route { methods, path, name, params, needs, page, summary, .. } in *routes {
+        for Route { methods, path, name, params, needs, page, summary, .. } in routes {
             let _ = write!(tables, "| [`{methods} /v1/{path}{name}`](../{page})");
             for param in params.replace("dc stale consistent index wait", "reads").split_whitespace() {
                 let mark = if param == "reads" { '*' } else { '`' };

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use lictor_core::api::{ReadMeta, Reply, Response};
 
-use crate::endpoints::acl::{TokenIdJson, TokenJson};
+use crate::endpoints::acl::TokenIdJson;
 use crate::endpoints::agent::check::LocalChecksJson;
 use crate::endpoints::agent::service::ServicesJson;
 use crate::endpoints::agent::{info, members};
@@ -14,8 +14,8 @@ use crate::form::Shape;
 use crate::options::Options;
 use crate::response::{self, HttpResponse, Target};
 use crate::types::{
-    AclReplicationJson, AutopilotJson, ChecksJson, ClusterHealthJson, EventJson, ExecInboxJson, NodeServicesJson,
-    RaftConfigurationJson,
+    AclReplicationJson, AutopilotJson, ChecksJson, ClusterHealthJson, EventJson, ExecInboxJson, LegacyTokenJson,
+    NodeServicesJson, RaftConfigurationJson,
 };
 
 /// Converts a reply to an HTTP response.
@@ -52,7 +52,8 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         }
         Response::TokenSet { id, .. } => response::json(&TokenIdJson { id }, target),
         Response::Tokens(read) => {
-            let json: Vec<TokenJson<'_>> = read.value.iter().map(|token| TokenJson::from(&**token)).collect();
+            let json: Vec<LegacyTokenJson<'_>> =
+                read.value.iter().map(|token| LegacyTokenJson::from(&**token)).collect();
             response::read(&read.meta, &json, target)
         }
         Response::AclRecords(read) => response::read(&read.meta, &acl::json::list(&read.value), target),

@@ -29,20 +29,22 @@ macro_rules! last_type {
     };
 }
 
-/// Defines borrowed types from their declarations in `lictor-types`.
-macro_rules! borrowed {
-    ($($name:ident)*) => {
-        $(lictor_types::$name!();)*
+/// Defines the `borrowed` or `decoded` form of objects from their declarations in `lictor-types`.
+macro_rules! expand {
+    ($form:ident: $($name:ident)*) => {
+        $(lictor_types::$name!($form);)*
     };
 }
 
-borrowed! {
-    AclReplicationJson AutopilotJson CatalogServiceJson ChangeEventJson CheckDefinitionJson CheckJson
-    ClusterHealthJson CoordinateJson CreatedSessionJson DatacenterCoordinatesJson EntryJson EventJson ExecChunkJson
-    ExecInboxJson HistoryPrefixJson KeyDiffJson KeyDifferenceJson KeyHistoryJson KeyVersionJson KeyringJson
-    MemberJson NodeCoordinateJson NodeJson NodeServicesJson RaftConfigurationJson RaftServerJson RemovedInstanceJson
-    RollbackOutcomeJson ServerHealthJson ServiceAddressJson ServiceChangeJson ServiceHealthJson ServiceJson
-    SessionCheckJson SessionJson TxnErrorJson TxnOutcomeJson TxnResultJson WeightsJson
+pub(crate) use {expand, last_type};
+
+expand! {
+    borrowed:
+    AclReplication Autopilot CatalogService ChangeEvent Check CheckDefinition ClusterHealth Coordinate CreatedSession
+    DatacenterCoordinates Entry Event ExecChunk ExecInbox HistoryPrefix KeyDiff KeyDifference KeyHistory KeyVersion
+    Keyring LegacyToken LocalService Member Node NodeCoordinate NodeServices QueryDns QueryFailover QueryService
+    QueryTemplate RaftConfiguration RaftServer RemovedInstance RollbackOutcome ServerHealth Service ServiceAddress
+    ServiceChange ServiceHealth Session SessionCheck TxnError TxnOutcome TxnResult Weights
 }
 
 impl Omit for WeightsJson {

@@ -64,11 +64,12 @@ mod tests {
 
     use crate::endpoints::catalog;
     use crate::fields;
+    use crate::schema::Body;
 
     #[test]
     fn only_fields_that_would_change_the_meaning_are_refused() {
-        let service = |value| fields::object(&value, catalog::service).map(drop);
-        let check = |value| fields::object(&value, catalog::check).map(drop);
+        let service = |value| fields::object(&value, |it| catalog::service(Body::new(it))).map(drop);
+        let check = |value| fields::object(&value, |it| catalog::check(Body::new(it))).map(drop);
         for (field, value) in [
             ("Kind", json!("connect-proxy")),
             ("Proxy", json!({ "DestinationServiceName": "web" })),

@@ -1,4 +1,4 @@
-//! The macro that declares a JSON object, and the encoding of its fields.
+//! The macro that declares JSON objects, and the encoding of their fields.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,52 +9,152 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Declares the two Rust types of a JSON object. For example, `Entry / EntryJson` declares the owned type `Entry` and
-/// the borrowed type `EntryJson`. A borrowed type may refer to the engine, so this crate only exports a macro of the same
-/// name, which `types.rs` in `lictor-api` expands.
+/// Declares the JSON objects of a file. The client, the server's parsers and writers, the OpenAPI description and the
+/// field tables of the manual all read these declarations.
 ///
-/// A field is written as `"JsonName" name: Owned => Borrowed`. Without the arrow, both types use `Owned`. Serde options
-/// may follow the JSON name in brackets, and apply to both types.
-macro_rules! object {
-    (
-        $(#[$meta:meta])*
-        $owned:ident / $twin:ident $(<$lifetime:lifetime>)? {
-            $($(#[$doc:meta])* $json:literal $([$($serde:tt)*])? $field:ident: $type:ty $(=> $borrowed:ty)?,)*
-        }
-    ) => {
-        object! { $(#[$meta])* $owned { $($(#[$doc])* $json $([$($serde)*])? $field: $type,)* } }
-
-        #[doc(hidden)]
-        #[macro_export]
-        macro_rules! $twin {
-            () => {
-                #[derive(serde::Serialize)]
-                pub(crate) struct $twin $(<$lifetime>)? {
-                    $(#[serde(rename = $json $(, $($serde)*)?)] pub(crate) $field: last_type!($type $(, $borrowed)?),)*
-                }
-            };
-        }
-    };
-    (
-        $(#[$meta:meta])*
-        $owned:ident { $($(#[$doc:meta])* $json:literal $([$($serde:tt)*])? $field:ident: $type:ty,)* }
-    ) => {
-        $(#[$meta])*
-        #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-        #[serde(default)]
-        #[non_exhaustive]
-        pub struct $owned {
+/// | object | meaning |
+/// |---|---|
+/// | `struct Entry` | an object with an owned Rust type, for the client |
+/// | `schema Login` | an object without an owned type |
+/// | `… as "Instance"` | the name in the OpenAPI description, if it differs |
+/// | `… / EntryJson<'a>` | the borrowed type that the server serializes |
+///
+/// | field | meaning |
+/// |---|---|
+/// | `..base: Base` | the fields of another object, which come first |
+/// | `"Name" name: String` | a field with its JSON name, Rust name and owned type |
+/// | `"Name"? …` | an optional field, which is omitted when it is empty |
+/// | `"TTL" [Nanos] …` | the type as which the server decodes the field, if it differs |
+/// | `… as "duration"` | the type in the OpenAPI description, if it differs |
+/// | `… as "?"`, `… as "duration?"` | a field that is optional in a request, but always written |
+/// | `… => &'a str` | the borrowed type, if it differs |
+/// | `… = "The name."` | the description in a `schema`, which has no Rust field for a doc comment |
+///
+/// The first paragraph of each comment goes into the OpenAPI description. Its links are relative to `docs/reference`.
+///
+/// The server's types may refer to the engine. For each object, this crate therefore exports a macro of the same name,
+/// which `types.rs` and `schema.rs` in `lictor-api` expand.
+macro_rules! objects {
+    ($(
+        $(#[$($attribute:tt)*])*
+        $keyword:ident $name:ident $(as $schema:literal)? $(/ $twin:ident $(<$lifetime:lifetime>)?)? {
+            $(..$base_field:ident: $base:ident $(=> $base_twin:ty)?,)?
             $(
-                $(#[$doc])*
-                #[serde(rename = $json $(, $($serde)*)?)]
-                #[serde(serialize_with = "crate::declare::Field::write")]
-                #[serde(deserialize_with = "crate::declare::Field::read")]
-                pub $field: $type,
+                $(#[doc = $doc:literal])*
+                // `$absent` never matches. An expansion can only test for `?` through a variable.
+                $json:literal $(? $($absent:lifetime)?)? $([$decoded:ty])?
+                $field:ident: $type:ty $(as $kind:literal)? $(=> $borrowed:ty)? $(= $about:literal)?,
             )*
+            $(example = $example:literal)?
         }
+    )*) => {
+        pub(super) const DECLARATIONS: &[$crate::declare::Declaration] = &[$($crate::declare::Declaration {
+            rust_name: stringify!($name),
+            schema_name: concat!($($schema)?),
+            comment: concat!($(comment_line!($($attribute)*)),*),
+            base: concat!($(stringify!($base))?),
+            example: concat!($($example)?),
+            fields: &[$($crate::declare::FieldDeclaration {
+                name: concat!($json $(, "?" $($absent)?)?),
+                comment: concat!($($doc, "\n",)* $($about)?),
+                owned: stringify!($type),
+                decoded: concat!($(stringify!($decoded))?),
+                kind: concat!($($kind)?),
+            }),*],
+        }),*];
 
-        plain_field!($owned);
+        $(
+            only_for_struct! {
+                $keyword
+                $(#[$($attribute)*])*
+                #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+                #[serde(default)]
+                #[non_exhaustive]
+                pub struct $name {
+                    $(
+                        #[doc = concat!("The fields of [`", stringify!($base), "`].")]
+                        #[serde(flatten)]
+                        pub $base_field: $base,
+                    )?
+                    $(
+                        $(#[doc = $doc])*
+                        #[serde(rename = $json $(, skip_serializing_if = "crate::Omit::is_empty" $($absent)?)?)]
+                        #[serde(serialize_with = "crate::declare::Field::write")]
+                        #[serde(deserialize_with = "crate::declare::Field::read")]
+                        pub $field: $type,
+                    )*
+                }
+
+                plain_field!($name);
+            }
+
+            #[doc(hidden)]
+            #[macro_export]
+            macro_rules! $name {
+                (borrowed) => {
+                    #[derive(serde::Serialize)]
+                    pub(crate) struct $($twin $(<$lifetime>)?)? {
+                        $(#[serde(flatten)] pub(crate) $base_field: last_type!($base $(, $base_twin)?),)?
+                        $(
+                            #[serde(rename = $json $(, skip_serializing_if = "Omit::is_empty" $($absent)?)?)]
+                            pub(crate) $field: last_type!($type $(, $borrowed)?),
+                        )*
+                    }
+                };
+                (decoded) => {
+                    accessors! { $name $(..$base_field: $base)? { $($json $field: last_type!($type $(, $decoded)?),)* } }
+                };
+            }
+        )*
     };
+}
+
+/// Keeps the items of an object that is declared with `struct`.
+macro_rules! only_for_struct {
+    (struct $($items:tt)*) => { $($items)* };
+    (schema $($items:tt)*) => {};
+}
+
+/// Expands to the line of a doc comment, or to an empty string for any other attribute.
+macro_rules! comment_line {
+    (doc = $line:literal) => {
+        concat!($line, "\n")
+    };
+    ($($other:tt)*) => {
+        ""
+    };
+}
+
+/// The text of an object's declaration, for generating documentation. An absent part is empty.
+#[derive(Debug)]
+pub struct Declaration {
+    /// The name by which other declarations refer to the object.
+    pub rust_name: &'static str,
+    /// The name in the OpenAPI description.
+    pub schema_name: &'static str,
+    /// The doc comment.
+    pub comment: &'static str,
+    /// The Rust name of the object whose fields this object also has.
+    pub base: &'static str,
+    /// An example as JSON text. The string `"@Name"` stands for the example of the schema `Name`.
+    pub example: &'static str,
+    /// The object's own fields.
+    pub fields: &'static [FieldDeclaration],
+}
+
+/// The text of a field's declaration. An absent part is empty.
+#[derive(Debug)]
+pub struct FieldDeclaration {
+    /// The JSON name, followed by `?` if the field is omitted when it is empty.
+    pub name: &'static str,
+    /// The doc comment.
+    pub comment: &'static str,
+    /// The owned Rust type.
+    pub owned: &'static str,
+    /// The Rust type as which the server decodes the field.
+    pub decoded: &'static str,
+    /// The type in the OpenAPI description.
+    pub kind: &'static str,
 }
 
 /// Implements [`Field`] with the type's own serde implementation.
@@ -157,5 +257,17 @@ impl<T> Omit for Option<T> {
 impl<K, V> Omit for BTreeMap<K, V> {
     fn is_empty(&self) -> bool {
         self.is_empty()
+    }
+}
+
+impl<T> Omit for Vec<T> {
+    fn is_empty(&self) -> bool {
+        self.is_empty()
+    }
+}
+
+impl Omit for i64 {
+    fn is_empty(&self) -> bool {
+        *self == 0
     }
 }

@@ -12,10 +12,10 @@ use uuid::Uuid;
 
 use crate::definition::{details, positive};
 use crate::endpoints::catalog_json::tagged_addresses;
-use crate::fields::Fields;
 use crate::form::{ApiCall, Form, Parsed, Parsing, Shape, decoded, required, text};
 use crate::params::Params;
 use crate::response::{self, Refusal};
+use crate::schema::{self, Body};
 use crate::types::{CatalogServiceJson, NodeJson, NodeServicesJson, ServiceJson, ServicesByIdJson};
 use crate::unsupported_fields;
 
@@ -24,8 +24,8 @@ const TOKEN_FIELDS: [&str; 2] = ["WriteRequest", "Token"];
 
 /// Parses the registration of a node, with an optional service and checks.
 pub(crate) fn register(form: Form<'_>) -> Parsing {
-    let (datacenter, keeps_node, registration) = decoded(&form.body()?, |fields| {
-        (fields.text("Datacenter"), fields.flag("SkipNodeUpdate"), Box::new(registration(fields)))
+    let (datacenter, keeps_node, registration) = decoded(&form.body()?, |fields: Body<'_, schema::Registration>| {
+        (fields.datacenter(), fields.skip_node_update(), Box::new(registration(fields)))
     })?;
     let id = &registration.node.id;
     if !id.is_empty() && Uuid::try_parse(id).is_err() {
@@ -36,8 +36,9 @@ pub(crate) fn register(form: Form<'_>) -> Parsing {
 }
 
 pub(crate) fn deregister(form: Form<'_>) -> Parsing {
-    let (datacenter, deregistration) =
-        decoded(&form.body()?, |fields| (fields.text("Datacenter"), deregistration(fields)))?;
+    let (datacenter, deregistration) = decoded(&form.body()?, |fields: Body<'_, schema::Deregistration>| {
+        (fields.datacenter(), deregistration(fields))
+    })?;
     write(Request::Deregister(deregistration), &datacenter, form)
 }
 
@@ -111,27 +112,27 @@ pub(crate) fn filter(params: &Params<'_>) -> Filter {
     }
 }
 
-fn registration(fields: &Fields<'_>) -> Registration {
-    unsupported_fields::refuse_scope(fields);
+fn registration(fields: Body<'_, schema::Registration>) -> Registration {
+    unsupported_fields::refuse_scope(&fields);
     fields.ignore(&TOKEN_FIELDS);
     fields.ignore(&["Locality", "CreateIndex", "ModifyIndex"]);
     Registration {
         node: Node {
-            id: fields.text("ID"),
-            name: fields.text("Node"),
-            address: fields.text("Address"),
-            tagged_addresses: fields.pairs("TaggedAddresses"),
-            meta: fields.pairs("NodeMeta").unwrap_or_default(),
+            id: fields.id(),
+            name: fields.node(),
+            address: fields.address(),
+            tagged_addresses: fields.tagged_addresses(),
+            meta: fields.node_meta(),
             ..Node::default()
         },
-        service: fields.object("Service", service),
-        checks: fields.objects("Checks", check).into_iter().chain(fields.object("Check", check)).collect(),
+        service: fields.service().read(service),
+        checks: fields.checks().read(check).into_iter().chain(fields.check().read(check)).collect(),
     }
 }
 
 /// Parses a service, without its node, from JSON fields.
-pub(crate) fn service(fields: &Fields<'_>) -> Service {
-    unsupported_fields::refuse_service(fields);
+pub(crate) fn service(fields: Body<'_, schema::WrittenService>) -> Service {
+    unsupported_fields::refuse_service(&fields);
     // Clients write back these fields of a service that they have read.
     fields.ignore(&[
         "Datacenter",
@@ -141,15 +142,16 @@ pub(crate) fn service(fields: &Fields<'_>) -> Service {
         "CreateIndex",
         "ModifyIndex",
     ]);
+    let settings = fields.settings();
     Service {
-        id: fields.text("ID"),
-        name: fields.text("Service"),
-        tags: fields.texts("Tags"),
-        address: fields.text("Address"),
-        port: fields.number("Port"),
-        enable_tag_override: fields.flag("EnableTagOverride"),
-        meta: fields.pairs("Meta").unwrap_or_default(),
-        details: details(fields, 0).and_then(|details| {
+        id: settings.id(),
+        name: fields.service(),
+        tags: settings.tags(),
+        address: settings.address(),
+        port: settings.port(),
+        enable_tag_override: settings.enable_tag_override(),
+        meta: settings.meta(),
+        details: details(settings, 0).and_then(|details| {
             let is_unset = details.weights == Weights { passing: 0, warning: 0 };
             let weights = if is_unset { Weights::default() } else { details.weights };
             ServiceDetails::of(weights, details.tagged_addresses)
@@ -159,54 +161,50 @@ pub(crate) fn service(fields: &Fields<'_>) -> Service {
 }
 
 /// Parses a check from JSON fields.
-pub(crate) fn check(fields: &Fields<'_>) -> Check {
-    unsupported_fields::refuse_scope(fields);
+pub(crate) fn check(fields: Body<'_, schema::WrittenCheck>) -> Check {
+    unsupported_fields::refuse_scope(&fields);
     // Clients write back these fields of a check that they have read.
     fields.ignore(&["ServiceTags", "ExposedPort", "Interval", "Timeout", "CreateIndex", "ModifyIndex"]);
     Check {
-        node: fields.text("Node"),
-        id: fields.check_id("CheckID"),
-        name: fields.text("Name"),
-        status: fields.text("Status"),
-        kind: fields.text("Type"),
-        notes: fields.text("Notes"),
-        output: fields.text("Output"),
-        service_id: fields.text("ServiceID"),
-        service_name: fields.text("ServiceName"),
-        definition: fields.object("Definition", definition).filter(|definition| **definition != Default::default()),
+        node: fields.node(),
+        id: fields.check_id(),
+        name: fields.name(),
+        status: fields.status(),
+        kind: fields.kind(),
+        notes: fields.notes(),
+        output: fields.output(),
+        service_id: fields.service_id(),
+        service_name: fields.service_name(),
+        definition: fields.definition().read(definition).filter(|definition| **definition != Default::default()),
         ..Check::default()
     }
 }
 
-fn definition(fields: &Fields<'_>) -> Box<HealthCheckDefinition> {
-    unsupported_fields::refuse_definition(fields);
+fn definition(fields: Body<'_, schema::CheckDefinition>) -> Box<HealthCheckDefinition> {
+    unsupported_fields::refuse_definition(&fields);
     // Consul accepts any field here, and clients rely on that. The definition only informs external monitors.
     fields.ignore_unknown();
     Box::new(HealthCheckDefinition {
-        grpc: fields.text("GRPC"),
-        grpc_use_tls: fields.flag("GRPCUseTLS"),
-        interval: positive(fields.nanos("Interval")),
-        timeout: positive(fields.nanos("Timeout")),
-        deregister_critical_service_after: positive(fields.nanos("DeregisterCriticalServiceAfter")),
-        http: fields.text("HTTP"),
-        tls_server_name: fields.text("TLSServerName"),
-        tls_skip_verify: fields.flag("TLSSkipVerify"),
-        header: fields.lists("Header"),
-        method: fields.text("Method"),
-        body: fields.text("Body"),
-        tcp: fields.text("TCP"),
+        grpc: fields.grpc(),
+        grpc_use_tls: fields.grpc_use_tls(),
+        interval: positive(fields.interval()),
+        timeout: positive(fields.timeout()),
+        deregister_critical_service_after: positive(fields.deregister_critical_service_after()),
+        http: fields.http(),
+        tls_server_name: fields.tls_server_name(),
+        tls_skip_verify: fields.tls_skip_verify(),
+        header: fields.header(),
+        method: fields.method(),
+        body: fields.body(),
+        tcp: fields.tcp(),
     })
 }
 
-fn deregistration(fields: &Fields<'_>) -> Deregistration {
-    unsupported_fields::refuse_scope(fields);
+fn deregistration(fields: Body<'_, schema::Deregistration>) -> Deregistration {
+    unsupported_fields::refuse_scope(&fields);
     fields.ignore(&TOKEN_FIELDS);
     fields.ignore(&["Address"]);
-    Deregistration {
-        node: fields.text("Node"),
-        service_id: fields.text("ServiceID"),
-        check_id: fields.check_id("CheckID"),
-    }
+    Deregistration { node: fields.node(), service_id: fields.service_id(), check_id: fields.check_id() }
 }
 
 /// Converts nodes to JSON.

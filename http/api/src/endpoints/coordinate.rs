@@ -6,6 +6,7 @@ use lictor_core::coordinate::Coordinate;
 
 use crate::form::{Form, Parsing, Shape, decoded};
 use crate::response::{self, Refusal};
+use crate::schema::{self, Body};
 use crate::types::{CoordinateJson, DatacenterCoordinatesJson, NodeCoordinateJson, Seconds};
 
 /// Parses a request for the coordinates of the servers in all datacenters.
@@ -31,14 +32,14 @@ pub(crate) fn of_node(form: Form<'_>) -> Parsing {
 /// Parses a coordinate update for a node that has no agent.
 pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.check_method()?;
-    let (node, segment, coordinate) = decoded(&form.body()?, |fields| {
-        let coordinate = fields.object("Coord", |fields| {
-            let error = fields.any("Error");
-            let adjustment = fields.any("Adjustment");
-            let height = fields.any("Height");
-            Some(Coordinate { vector: fields.any::<Vec<f64>>("Vec").try_into().ok()?, error, adjustment, height })
+    let (node, segment, coordinate) = decoded(&form.body()?, |fields: Body<'_, schema::NodeCoordinate>| {
+        let coordinate = fields.coord().read(|fields| {
+            let error = fields.error();
+            let adjustment = fields.adjustment();
+            let height = fields.height();
+            Some(Coordinate { vector: fields.vector().try_into().ok()?, error, adjustment, height })
         });
-        (fields.text("Node"), fields.text("Segment"), coordinate.flatten())
+        (fields.node(), fields.segment(), coordinate.flatten())
     })?;
     let coordinate = coordinate.filter(|it| it.is_valid() && segment.is_empty());
     let coordinate = coordinate.ok_or_else(|| Refusal::of(&Error::Invalid("incompatible coordinate".to_owned())))?;

@@ -1,7 +1,5 @@
 //! Key history: `/v1/history/*`, and the `?at` and `?purge` parameters of `/v1/kv/<key>`.
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lictor_core::api::history::{
@@ -15,9 +13,10 @@ use lictor_core::id::Index;
 
 use super::acl::json::time;
 use super::kv::{self, key_text};
-use crate::fields::Fields;
+use crate::definition::positive;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::schema::{self, Body};
 use crate::types::{
     EntryJson, HistoryPrefixJson, KeyDiffJson, KeyDifferenceJson, KeyHistoryJson, KeyVersionJson, RollbackOutcomeJson,
     Text,
@@ -40,17 +39,11 @@ pub(crate) fn enable(form: Form<'_>) -> Parsing {
 }
 
 /// Parses history settings from a request body. Absent fields get their defaults.
-fn settings(fields: &Fields<'_>) -> Settings {
+fn settings(fields: Body<'_, schema::HistoryLimits>) -> Settings {
     let mut settings = Settings::default();
-    if fields.has("MaxVersions") {
-        settings.max_versions = fields.unsigned("MaxVersions").try_into().unwrap_or(u32::MAX);
-    }
-    if fields.has("MaxAge") {
-        settings.max_age = Duration::from_nanos(fields.nanos("MaxAge").try_into().unwrap_or(0));
-    }
-    if fields.has("MaxBytes") {
-        settings.max_bytes = fields.unsigned("MaxBytes");
-    }
+    settings.max_versions = fields.max_versions().map_or(settings.max_versions, |it| it.try_into().unwrap_or(u32::MAX));
+    settings.max_age = fields.max_age().map_or(settings.max_age, positive);
+    settings.max_bytes = fields.max_bytes().unwrap_or(settings.max_bytes);
     settings
 }
 
@@ -249,6 +242,8 @@ fn difference_json(difference: &Difference) -> KeyDifferenceJson<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use lictor_core::api;
 
     use super::*;

@@ -8,6 +8,7 @@ use lictor_core::api::{Error, Response};
 use crate::form::{Form, Parsing, Shape, decoded};
 use crate::go_json::go_boolean;
 use crate::response::{self, Refusal};
+use crate::schema::{self, Body};
 use crate::types::KeyringJson;
 
 /// The error message for a keyring change if contact with the server was lost. The change may or may not have been
@@ -59,7 +60,7 @@ fn request(method: &Method, body: &Bytes) -> Result<Request, Refusal> {
     if *method == Method::GET {
         return Ok(Request::List);
     }
-    let key = decoded(body, |fields| fields.text("Key"))?;
+    let key = decoded(body, |fields: Body<'_, schema::GossipKey>| fields.key())?;
     Ok(match *method {
         Method::POST => Request::Install(key),
         Method::PUT => Request::Use(key),

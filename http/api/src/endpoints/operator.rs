@@ -12,6 +12,7 @@ use crate::endpoints::agent::info::api_version;
 use crate::form::{Form, Parsing, Shape};
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::schema::{self, Body};
 use crate::types::{AutopilotJson, ClusterHealthJson, RaftConfigurationJson, RaftServerJson, ServerHealthJson};
 use crate::{fields, go_json};
 use lictor_core::api::load::{Caller, Cost};
@@ -23,18 +24,6 @@ use lictor_core::duration;
 const RAFT_PROTOCOL: &str = "3";
 /// The name shown for a server whose node is unknown.
 const UNKNOWN: &str = "(unknown)";
-
-/// The fields of the autopilot settings.
-const AUTOPILOT_FIELDS: [&str; 8] = [
-    "CleanupDeadServers",
-    "LastContactThreshold",
-    "MaxTrailingLogs",
-    "ServerStabilizationTime",
-    "MinQuorum",
-    "RedundancyZoneTag",
-    "UpgradeVersionTag",
-    "DisableUpgradeMigration",
-];
 
 /// Parses a request for the servers that take part in raft.
 pub(crate) fn raft_configuration(form: Form<'_>) -> Parsing {
@@ -224,45 +213,61 @@ fn server_id(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
 fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
     let refuse = |why: String| Refusal::new(StatusCode::BAD_REQUEST, format!("Error parsing autopilot config: {why}"));
     let body = go_json::body(body).map_err(refuse)?;
-    let given = fields::object(&body, |fields| {
-        fields.ignore(&["CreateIndex", "ModifyIndex"]);
-        AUTOPILOT_FIELDS.map(|name| Some((name, fields.value(name)?.clone())))
-    });
+    fields::object(&body, |fields| given_settings(Body::new(fields))).flatten().map_err(refuse)
+}
+
+fn given_settings(fields: Body<'_, schema::AutopilotSettings>) -> Result<Autopilot, String> {
+    // All fields are read before the first error is returned. Otherwise the later fields would count as unknown.
+    fields.ignore(&["CreateIndex", "ModifyIndex"]);
+    let cleanup = setting("CleanupDeadServers", fields.cleanup_dead_servers(), Value::as_bool, "true or false");
+    let contact = setting(
+        "LastContactThreshold",
+        fields.last_contact_threshold(),
+        parse_duration,
+        "a duration such as \"200ms\"",
+    );
+    let trailing = setting("MaxTrailingLogs", fields.max_trailing_logs(), Value::as_u64, "a non-negative integer");
+    let stabilization = setting(
+        "ServerStabilizationTime",
+        fields.server_stabilization_time(),
+        parse_duration,
+        "a duration such as \"10s\"",
+    );
+    let min_quorum = fields.min_quorum();
+    // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
+    let enterprise = [
+        ("RedundancyZoneTag", fields.redundancy_zone_tag().filter(|value| **value != ""), "empty"),
+        ("UpgradeVersionTag", fields.upgrade_version_tag().filter(|value| **value != ""), "empty"),
+        ("DisableUpgradeMigration", fields.disable_upgrade_migration().filter(|value| **value != false), "false"),
+    ];
+
     let mut settings = Autopilot::default();
-    for (name, value) in given.map_err(refuse)?.iter().flatten() {
-        let invalid = |what: &str| refuse(format!("invalid value {value}: {name} must be {what}"));
-        match &*name.to_ascii_lowercase() {
-            "cleanupdeadservers" => {
-                settings.cleanup_dead_servers = value.as_bool().ok_or_else(|| invalid("true or false"))?;
-            }
-            "lastcontactthreshold" => {
-                settings.last_contact_threshold =
-                    parse_duration(value).ok_or_else(|| invalid("a duration such as \"200ms\""))?;
-            }
-            "maxtrailinglogs" => {
-                settings.max_trailing_logs = value.as_u64().ok_or_else(|| invalid("a non-negative integer"))?;
-            }
-            "serverstabilizationtime" => {
-                settings.server_stabilization_time =
-                    parse_duration(value).ok_or_else(|| invalid("a duration such as \"10s\""))?;
-            }
-            "minquorum" if *value != 0 => {
-                return Err(refuse(format!(
-                    "{name} must be 0, not {value}, because Lictor does not support this setting. To keep autopilot \
-                     from removing dead servers, set CleanupDeadServers to false"
-                )));
-            }
-            // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
-            "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
-                return Err(refuse(format!("{name} must be empty, not {value}: Lictor lacks this feature")));
-            }
-            "disableupgrademigration" if *value != false => {
-                return Err(refuse(format!("{name} must be false, not {value}: Lictor lacks this feature")));
-            }
-            _ => {}
+    settings.cleanup_dead_servers = cleanup?.unwrap_or(settings.cleanup_dead_servers);
+    settings.last_contact_threshold = contact?.unwrap_or(settings.last_contact_threshold);
+    settings.max_trailing_logs = trailing?.unwrap_or(settings.max_trailing_logs);
+    settings.server_stabilization_time = stabilization?.unwrap_or(settings.server_stabilization_time);
+    if let Some(value) = min_quorum.filter(|value| **value != 0) {
+        return Err(format!(
+            "MinQuorum must be 0, not {value}, because Lictor does not support this setting. To keep autopilot from \
+             removing dead servers, set CleanupDeadServers to false"
+        ));
+    }
+    for (name, value, default) in enterprise {
+        if let Some(value) = value {
+            return Err(format!("{name} must be {default}, not {value}: Lictor lacks this feature"));
         }
     }
     Ok(settings)
+}
+
+/// Parses the value of a setting, if there is one. `wanted` describes the valid values in the error.
+fn setting<T>(
+    name: &str,
+    value: Option<&Value>,
+    parse: fn(&Value) -> Option<T>,
+    wanted: &str,
+) -> Result<Option<T>, String> {
+    value.map(|value| parse(value).ok_or_else(|| format!("invalid value {value}: {name} must be {wanted}"))).transpose()
 }
 
 /// Parses a duration from a string or from a number of nanoseconds.

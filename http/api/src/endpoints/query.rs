@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use lictor_core::api::Read;
-use lictor_core::api::catalog::Meta;
 use lictor_core::api::prepared::{ExecutedQuery, Failover, Query, Request, Service, Template};
 use serde::Serialize;
 use uuid::Uuid;
 
 use crate::endpoints::health::{self};
-use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
-use crate::types::ServiceHealthJson;
+use crate::schema::{self, Body};
+use crate::types::{QueryDnsJson, QueryFailoverJson, QueryServiceJson, QueryTemplateJson, ServiceHealthJson};
 
 /// Parses a request for all queries.
 pub(crate) fn list(form: Form<'_>) -> Parsing {
@@ -23,7 +22,8 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
 }
 
 pub(crate) fn create(form: Form<'_>) -> Parsing {
-    let (id, query) = decoded(&form.body()?, |fields| (fields.text("ID"), query(fields)))?;
+    let (id, query) =
+        decoded(&form.body()?, |fields: Body<'_, schema::QueryDefinition>| (fields.text("ID"), query(fields)))?;
     if !id.is_empty() {
         let why = "ID must be empty when creating a new prepared query";
         return Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, why).into());
@@ -83,50 +83,46 @@ fn limit(params: &Params<'_>) -> Result<usize, Refusal> {
     Ok(usize::try_from(number).unwrap_or(0))
 }
 
-fn query(fields: &Fields<'_>) -> Query {
+fn query(fields: Body<'_, schema::QueryDefinition>) -> Query {
     // Clients write back a query that they have read. The Node library sends `Near` here instead of in `Service`.
     fields.ignore(&["ID", "CreateIndex", "ModifyIndex", "Near"]);
     Query {
-        name: fields.text("Name"),
-        session: fields.text("Session"),
-        token: fields.text("Token"),
-        template: fields.object("Template", template).unwrap_or_default(),
-        service: fields.object("Service", service).unwrap_or_default(),
-        dns_ttl: fields.object("DNS", |dns| dns.text("TTL")).unwrap_or_default(),
+        name: fields.name(),
+        session: fields.session(),
+        token: fields.token(),
+        template: fields.template().read(template).unwrap_or_default(),
+        service: fields.service().read(service).unwrap_or_default(),
+        dns_ttl: fields.dns().read(|dns| dns.ttl()).unwrap_or_default(),
         ..Query::default()
     }
 }
 
-fn template(fields: &Fields<'_>) -> Template {
-    Template {
-        kind: fields.text("Type"),
-        regexp: fields.text("Regexp"),
-        remove_empty_tags: fields.flag("RemoveEmptyTags"),
-    }
+fn template(fields: Body<'_, schema::QueryTemplate>) -> Template {
+    Template { kind: fields.kind(), regexp: fields.regexp(), remove_empty_tags: fields.remove_empty_tags() }
 }
 
-fn service(fields: &Fields<'_>) -> Service {
+fn service(fields: Body<'_, schema::QueryService>) -> Service {
     for name in ["Peer", "SamenessGroup"].into_iter().filter(|name| !fields.text(name).is_empty()) {
         fields.refuse(format!("{name} is not supported, because Lictor has no cluster peering"));
     }
     Service {
-        connect: fields.flag("Connect"),
-        service: fields.text("Service"),
-        failover: fields.object("Failover", failover).unwrap_or_default(),
-        only_passing: fields.flag("OnlyPassing"),
-        near: fields.text("Near"),
-        tags: fields.texts("Tags"),
-        node_meta: fields.pairs("NodeMeta").unwrap_or_default(),
-        service_meta: fields.pairs("ServiceMeta").unwrap_or_default(),
-        ignored_checks: fields.texts("IgnoreCheckIDs").unwrap_or_default(),
+        connect: fields.connect(),
+        service: fields.service(),
+        failover: fields.failover().read(failover).unwrap_or_default(),
+        only_passing: fields.only_passing(),
+        near: fields.near(),
+        tags: fields.tags(),
+        node_meta: fields.node_meta(),
+        service_meta: fields.service_meta(),
+        ignored_checks: fields.ignored_checks(),
     }
 }
 
-fn failover(fields: &Fields<'_>) -> Failover {
+fn failover(fields: Body<'_, schema::QueryFailover>) -> Failover {
     if !fields.objects("Targets", |_| ()).is_empty() {
         fields.refuse("Failover.Targets is not supported: use Failover.Datacenters".to_owned());
     }
-    Failover { nearest_n: fields.number("NearestN"), datacenters: fields.texts("Datacenters") }
+    Failover { nearest_n: fields.nearest_n(), datacenters: fields.datacenters() }
 }
 
 /// The JSON form of a newly created query's ID.
@@ -145,49 +141,12 @@ pub(crate) struct QueryJson<'q> {
     name: &'q str,
     session: &'q str,
     token: &'q str,
-    template: TemplateJson<'q>,
-    service: ServiceJson<'q>,
+    template: QueryTemplateJson<'q>,
+    service: QueryServiceJson<'q>,
     #[serde(rename = "DNS")]
-    dns: DnsJson<'q>,
+    dns: QueryDnsJson<'q>,
     create_index: u64,
     modify_index: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct TemplateJson<'q> {
-    #[serde(rename = "Type")]
-    kind: &'q str,
-    regexp: &'q str,
-    remove_empty_tags: bool,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServiceJson<'q> {
-    service: &'q str,
-    failover: FailoverJson<'q>,
-    only_passing: bool,
-    near: &'q str,
-    tags: Option<&'q [String]>,
-    node_meta: &'q Meta,
-    service_meta: &'q Meta,
-    #[serde(rename = "IgnoreCheckIDs")]
-    ignored_checks: Option<&'q [String]>,
-    connect: bool,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct FailoverJson<'q> {
-    nearest_n: i64,
-    datacenters: Option<&'q [String]>,
-}
-
-#[derive(Serialize)]
-struct DnsJson<'q> {
-    #[serde(rename = "TTL")]
-    ttl: &'q str,
 }
 
 impl<'q> From<&'q Query> for QueryJson<'q> {
@@ -200,14 +159,17 @@ impl<'q> From<&'q Query> for QueryJson<'q> {
             name,
             session,
             token,
-            template: TemplateJson {
+            template: QueryTemplateJson {
                 kind: &template.kind,
                 regexp: &template.regexp,
                 remove_empty_tags: template.remove_empty_tags,
             },
-            service: ServiceJson {
+            service: QueryServiceJson {
                 service,
-                failover: FailoverJson { nearest_n: failover.nearest_n, datacenters: failover.datacenters.as_deref() },
+                failover: QueryFailoverJson {
+                    nearest_n: failover.nearest_n,
+                    datacenters: failover.datacenters.as_deref(),
+                },
                 only_passing: *only_passing,
                 near,
                 tags: tags.as_deref(),
@@ -216,7 +178,7 @@ impl<'q> From<&'q Query> for QueryJson<'q> {
                 ignored_checks: Some(&**ignored_checks).filter(|ids| !ids.is_empty()),
                 connect: *connect,
             },
-            dns: DnsJson { ttl: dns_ttl },
+            dns: QueryDnsJson { ttl: dns_ttl },
             create_index: create_index.0,
             modify_index: modify_index.0,
         }
@@ -230,7 +192,7 @@ struct ExecutedJson<'f> {
     service: &'f str,
     nodes: Vec<ServiceHealthJson<'f>>,
     #[serde(rename = "DNS")]
-    dns: DnsJson<'f>,
+    dns: QueryDnsJson<'f>,
     datacenter: &'f str,
     failovers: usize,
     #[serde(flatten)]
@@ -246,7 +208,7 @@ pub(crate) fn executed(read: &Read<ExecutedQuery>, target: Target<'_>) -> HttpRe
             .into_iter()
             .map(ServiceHealthJson::without_empty_list)
             .collect(),
-        dns: DnsJson { ttl: dns_ttl },
+        dns: QueryDnsJson { ttl: dns_ttl },
         datacenter,
         failovers: *failovers,
         meta: response::MetaJson::from(&read.meta),

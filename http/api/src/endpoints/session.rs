@@ -10,9 +10,9 @@ use lictor_core::api::session::{CheckLists, DEFAULT_LOCK_DELAY, NewSession, Requ
 use lictor_core::duration;
 use lictor_core::id::SessionId;
 
-use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, required};
 use crate::response::Refusal;
+use crate::schema::{self, Body};
 use crate::types::{CreatedSessionJson, SessionCheckJson, SessionJson, Text};
 
 /// The threshold that determines the unit of a lock delay. Values below it are seconds, and all other values are
@@ -57,19 +57,19 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
     if body.is_empty() {
         return Ok(NewSession::default());
     }
-    let (new_session, ttl) = decoded(body, |fields| {
+    let (new_session, ttl) = decoded(body, |fields: Body<'_, schema::NewSession>| {
         fields.ignore(&["ID", "Datacenter", "CreateIndex", "ModifyIndex"]);
         let (checks, check_lists) = checks(fields);
         let new_session = NewSession {
-            name: fields.text("Name"),
-            node: fields.has("Node").then(|| fields.text("Node")),
+            name: fields.name(),
+            node: fields.node(),
             checks,
             check_lists,
             lock_delay: lock_delay(fields),
-            behavior: fields.text("Behavior"),
+            behavior: fields.behavior(),
             ttl: Ttl::default(),
         };
-        (new_session, fields.text("TTL"))
+        (new_session, fields.ttl())
     })?;
     Ok(NewSession { ttl: self::ttl(ttl)?, ..new_session })
 }
@@ -78,9 +78,9 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
 ///
 /// - All check IDs, or `None` to use the default check.
 /// - Separate lists of node checks and service checks, as in later Consul releases, or `None` if one list is enough.
-fn checks(fields: &Fields<'_>) -> (Option<Vec<String>>, Option<CheckLists>) {
-    let (mut older, node) = (fields.check_ids("Checks"), fields.check_ids("NodeChecks"));
-    let service = fields.objects("ServiceChecks", |check| check.check_id("ID"));
+fn checks(fields: Body<'_, schema::NewSession>) -> (Option<Vec<String>>, Option<CheckLists>) {
+    let (mut older, node) = (fields.checks(), fields.node_checks());
+    let service = fields.service_checks().read(|check| check.id());
     if service.is_empty() && (older.is_none() || node.is_none()) {
         return (older.or(node), None);
     }
@@ -88,12 +88,10 @@ fn checks(fields: &Fields<'_>) -> (Option<Vec<String>>, Option<CheckLists>) {
     (Some([older.unwrap_or_default(), node.clone(), service.clone()].concat()), Some(CheckLists { node, service }))
 }
 
-fn lock_delay(fields: &Fields<'_>) -> Duration {
-    if !fields.has("LockDelay") {
-        return DEFAULT_LOCK_DELAY;
-    }
+fn lock_delay(fields: Body<'_, schema::NewSession>) -> Duration {
+    let Some(nanos) = fields.lock_delay() else { return DEFAULT_LOCK_DELAY };
     // A negative delay counts as zero.
-    let nanos = u64::try_from(fields.nanos("LockDelay")).unwrap_or(0);
+    let nanos = u64::try_from(nanos).unwrap_or(0);
     if nanos < SECONDS_BELOW { Duration::from_secs(nanos) } else { Duration::from_nanos(nanos) }
 }
 

@@ -15,11 +15,12 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use crate::endpoints::catalog;
-use crate::fields::{self, Fields};
+use crate::fields;
 use crate::form::{Form, Parsing, Shape, Unparsed};
 use crate::go_json;
 use crate::json_limits::check_json_limits;
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::schema::{self, Body};
 use crate::types::{EntryJson, NodeJson, TxnErrorJson, TxnOutcomeJson, TxnResultJson};
 
 /// The error message for a transaction that sets a TTL. Such a transaction is rejected, because ignoring the TTL would
@@ -38,7 +39,7 @@ pub(crate) fn apply(form: Form<'_>) -> Parsing {
     let ops = go_json::body(&body).and_then(|value| ops(&value));
     let ops = ops.map_err(|why| Refusal::bad_request(format!("Failed to parse body: {why}")))?;
     let mut request = Request { ops, read: Default::default() };
-    if request.is_read_only() {
+    if request.is_read() {
         request.read = form.params.read_at_once()?;
     }
     form.call(request, Shape::Json)
@@ -56,7 +57,7 @@ fn too_many_ops(body: &[u8]) -> Option<Refusal> {
 fn ops(body: &Value) -> Result<Vec<Op>, String> {
     let Value::Array(raw) = body else { return Err(NOT_A_LIST.to_owned()) };
     let values = raw.iter().map(value_of).collect::<Result<Vec<Bytes>, String>>()?;
-    let decoded = fields::objects(body, op)?;
+    let decoded = fields::objects(body, |fields| op(Body::new(fields)))?;
     let mut ops = Vec::with_capacity(raw.len());
     for (op, value) in decoded.into_iter().zip(values) {
         // An empty operation is skipped.
@@ -69,11 +70,11 @@ fn ops(body: &Value) -> Result<Vec<Op>, String> {
 }
 
 /// Parses an operation. Returns `None` if the object has no operation type.
-fn op(fields: &Fields<'_>) -> Option<Op> {
-    let on_key = fields.object("KV", kv_op).map(Op::Kv);
-    let on_node = fields.object("Node", |op| catalog_op(op, Record::Node(node(op).into())));
-    let on_service = fields.object("Service", |op| catalog_op(op, Record::Service(service(op).into())));
-    let on_check = fields.object("Check", |op| catalog_op(op, Record::Check(check(op).into())));
+fn op(fields: Body<'_, schema::Op>) -> Option<Op> {
+    let on_key = fields.kv().read(kv_op).map(Op::Kv);
+    let on_node = fields.node().read(|op| catalog_op(op.operation(), Record::Node(node(op).into())));
+    let on_service = fields.service().read(|op| catalog_op(op.operation(), Record::Service(service(op).into())));
+    let on_check = fields.check().read(|op| catalog_op(op.operation(), Record::Check(check(op).into())));
 
     let mut given = [on_key, on_node, on_service, on_check].into_iter().flatten();
     let op = given.next();
@@ -83,56 +84,53 @@ fn op(fields: &Fields<'_>) -> Option<Op> {
     op
 }
 
-fn catalog_op(fields: &Fields<'_>, record: Record) -> Op {
-    Op::Catalog(CatalogOp { verb: CatalogVerb::named(&fields.text("Verb")), record })
+fn catalog_op(fields: Body<'_, schema::CatalogOperation>, record: Record) -> Op {
+    Op::Catalog(CatalogOp { verb: CatalogVerb::named(&fields.verb()), record })
 }
 
-fn node(op: &Fields<'_>) -> Node {
-    let node = op.object("Node", |fields| {
+fn node(op: Body<'_, schema::NodeOperation>) -> Node {
+    let node = op.node().read(|fields| {
         fields.ignore(&["Datacenter", "Locality", "CreateIndex"]);
         Node {
-            id: fields.text("ID"),
-            name: fields.text("Node"),
-            address: fields.text("Address"),
-            tagged_addresses: fields.pairs("TaggedAddresses"),
-            meta: fields.pairs("Meta").unwrap_or_default(),
-            modify_index: Index(fields.unsigned("ModifyIndex")),
+            id: fields.id(),
+            name: fields.node(),
+            address: fields.address(),
+            tagged_addresses: fields.tagged_addresses(),
+            meta: fields.meta(),
+            modify_index: Index(fields.modify_index()),
             ..Node::default()
         }
     });
     node.unwrap_or_default()
 }
 
-fn service(op: &Fields<'_>) -> Service {
-    let service = op.object("Service", |fields| Service {
-        modify_index: Index(fields.unsigned("ModifyIndex")),
-        ..catalog::service(fields)
-    });
-    Service { node: op.text("Node"), ..service.unwrap_or_default() }
+fn service(op: Body<'_, schema::ServiceOperation>) -> Service {
+    let service =
+        op.service().read(|fields| Service { modify_index: Index(fields.modify_index()), ..catalog::service(fields) });
+    Service { node: op.node(), ..service.unwrap_or_default() }
 }
 
-fn check(op: &Fields<'_>) -> Check {
-    let check = op.object("Check", |fields| Check {
-        modify_index: Index(fields.unsigned("ModifyIndex")),
-        ..catalog::check(fields)
-    });
+fn check(op: Body<'_, schema::CheckOperation>) -> Check {
+    let check =
+        op.check().read(|fields| Check { modify_index: Index(fields.modify_index()), ..catalog::check(fields) });
     check.unwrap_or_default()
 }
 
-fn kv_op(fields: &Fields<'_>) -> KvOp {
-    // `value_of` reads these fields.
-    fields.ignore(&["Value", "TTL"]);
-    let verb = Verb::named(&fields.text_of("api.KVOp", "Verb"));
+fn kv_op(fields: Body<'_, schema::KeyOperation>) -> KvOp {
+    // `value_of` has decoded these two fields, so they only have to become known.
+    fields.value();
+    fields.ignore(&["TTL"]);
+    let verb = Verb::named(&fields.verb());
     if verb == Verb::DeleteTree && !fields.has("Key") {
         fields.refuse(r#"delete-tree needs a Key: give the prefix to delete, or "" to delete all keys"#.to_owned());
     }
     let op = KvOp {
         verb,
-        key: fields.text("Key").into(),
+        key: fields.key().into(),
         value: Bytes::new(),
-        flags: fields.unsigned("Flags"),
-        index: Index(fields.unsigned("Index")),
-        session: fields.text("Session"),
+        flags: fields.flags(),
+        index: Index(fields.index()),
+        session: fields.session(),
     };
     if op.index != Index(0) && matches!(op.verb, Verb::Set | Verb::Delete | Verb::DeleteTree) {
         let remedy = "use cas, delete-cas or check-index, or remove the Index";

@@ -1,7 +1,8 @@
 //! Endpoints for access control: tokens, policies, roles and login.
 
-use http::Method;
 use lictor_types::objects::AclReplication;
+pub use lictor_types::objects::{Link, NodeIdentity, ServiceIdentity};
+use lictor_types::routes::{self, Route};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -46,42 +47,51 @@ impl Kind {
             Self::Role => "role",
         }
     }
+
+    /// Returns the route that applies to this kind.
+    const fn select(self, token: Route, policy: Route, role: Route) -> Route {
+        match self {
+            Self::Token => token,
+            Self::Policy => policy,
+            Self::Role => role,
+        }
+    }
 }
 
 impl Acl<'_> {
     /// Creates the first management token. If `secret` is empty, the servers generate the secret.
     pub async fn bootstrap(self, secret: &str) -> Result<Record> {
-        Record::decode(self.0.put("acl/bootstrap").json(&json!({ "BootstrapSecret": secret })).send().await?)
+        Record::decode(self.0.call(&routes::BOOTSTRAP).json(&json!({ "BootstrapSecret": secret })).send().await?)
     }
 
     /// Creates a record and returns it with its ID.
     pub async fn create(self, kind: Kind, record: &Record) -> Result<Record> {
-        Record::decode(self.0.put(format!("acl/{}", kind.name())).json(record).send().await?)
+        let route = kind.select(routes::CREATE_TOKEN, routes::CREATE_POLICY, routes::CREATE_ROLE);
+        Record::decode(self.0.call(&route).json(record).send().await?)
     }
 
     /// Replaces a record.
     pub async fn update(self, kind: Kind, id: &str, record: &Record) -> Result<Record> {
-        Record::decode(self.0.put(format!("acl/{}/{id}", kind.name())).json(record).send().await?)
+        let route = kind.select(routes::UPDATE_TOKEN, routes::UPDATE_POLICY, routes::UPDATE_ROLE);
+        Record::decode(self.0.call_on(&route, id).json(record).send().await?)
     }
 
     /// Deletes a record.
     pub async fn delete(self, kind: Kind, id: &str) -> Result<()> {
-        self.0.request(Method::DELETE, format!("acl/{}/{id}", kind.name())).done().await
+        let route = kind.select(routes::DELETE_TOKEN, routes::DELETE_POLICY, routes::DELETE_ROLE);
+        self.0.call_on(&route, id).done().await
     }
 
     /// Reads a record. Fails if the record does not exist. The token ID `self` selects the client's token.
     pub fn get(self, kind: Kind, id: &str) -> Query<Record> {
-        self.0.query_with(format!("acl/{}/{id}", kind.name()), Record::decode)
+        let route = kind.select(routes::READ_TOKEN, routes::READ_POLICY, routes::READ_ROLE);
+        self.0.query_with(route.path_to(id), Record::decode)
     }
 
     /// Lists the records of a kind, without secrets and rules.
     pub fn list(self, kind: Kind) -> Query<Vec<Record>> {
-        let path = match kind {
-            Kind::Token => "acl/tokens",
-            Kind::Policy => "acl/policies",
-            Kind::Role => "acl/roles",
-        };
-        self.0.query_with(path, |response| {
+        let route = kind.select(routes::LIST_TOKENS, routes::LIST_POLICIES, routes::LIST_ROLES);
+        self.0.query_with(route.path, |response| {
             response.json::<Option<Vec<Value>>>()?.into_iter().flatten().map(Record::from_json).collect()
         })
     }
@@ -89,24 +99,24 @@ impl Acl<'_> {
     /// Creates a token with the same permissions as another token. If `description` is `None`, the original description
     /// is kept.
     pub async fn clone_token(self, accessor: &str, description: Option<&str>) -> Result<Record> {
-        let request = self.0.put(format!("acl/token/{accessor}/clone")).json(&json!({ "Description": description }));
+        let request = self.0.call_on(&routes::CLONE_TOKEN, accessor).json(&json!({ "Description": description }));
         Record::decode(request.send().await?)
     }
 
     /// Reads the rules of a legacy token, and returns them in policy syntax.
     pub fn translated_rules(self, accessor: &str) -> Query<String> {
         let text = |response: Response| Ok(String::from_utf8_lossy(&response.ok()?).into_owned());
-        self.0.query_with(format!("acl/rules/translate/{accessor}"), text)
+        self.0.query_with(routes::TRANSLATE_TOKEN_RULES.path_to(accessor), text)
     }
 
     /// Sets one of the agent's own tokens, such as `default`, `agent` or `replication`.
     pub async fn set_agent_token(self, which: &str, secret: &str) -> Result<()> {
-        self.0.put(format!("agent/token/{which}")).json(&json!({ "Token": secret })).done().await
+        self.0.call_on(&routes::SET_AGENT_TOKEN, which).json(&json!({ "Token": secret })).done().await
     }
 
     /// Reads the status of ACL replication, which copies ACL records from the primary datacenter.
     pub fn replication(self) -> Query<AclReplication> {
-        self.0.query("acl/replication")
+        self.0.query(routes::READ_REPLICATION.path)
     }
 }
 
@@ -225,61 +235,5 @@ impl Record {
     fn from_json(received: Value) -> Result<Self> {
         let record = Self::deserialize(&received).map_err(|error| Error::Decode(error.to_string()))?;
         Ok(Self { received, ..record })
-    }
-}
-
-sparse! {
-    /// A reference to a policy or role. In a request, either the ID or the name is enough.
-    Link {
-        /// The ID.
-        "ID" id: String,
-        /// The name.
-        "Name" name: String,
-    }
-}
-
-impl Link {
-    /// Refers to a record by its ID.
-    pub fn id(id: impl Into<String>) -> Self {
-        Self { id: id.into(), name: String::new() }
-    }
-
-    /// Refers to a record by its name.
-    pub fn named(name: impl Into<String>) -> Self {
-        Self { id: String::new(), name: name.into() }
-    }
-}
-
-sparse! {
-    /// A service identity, which grants the permissions that an instance of the service needs.
-    ServiceIdentity {
-        /// The name of the service.
-        "ServiceName" service_name: String,
-        /// The datacenters in which the identity applies. Empty means all.
-        "Datacenters" datacenters: Vec<String>,
-    }
-}
-
-impl ServiceIdentity {
-    /// Creates the identity of a service.
-    pub fn new(service: impl Into<String>, datacenters: Vec<String>) -> Self {
-        Self { service_name: service.into(), datacenters }
-    }
-}
-
-sparse! {
-    /// A node identity, which grants the permissions that the node's agent needs.
-    NodeIdentity {
-        /// The name of the node.
-        "NodeName" node_name: String,
-        /// The datacenter in which the identity applies.
-        "Datacenter" datacenter: String,
-    }
-}
-
-impl NodeIdentity {
-    /// Creates the identity of a node.
-    pub fn new(node: impl Into<String>, datacenter: impl Into<String>) -> Self {
-        Self { node_name: node.into(), datacenter: datacenter.into() }
     }
 }

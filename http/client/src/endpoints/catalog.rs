@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use lictor_types::objects::{
-    CatalogService, Check, DatacenterCoordinates, Node, NodeCoordinate, NodeServices, Service,
-};
-use serde::Serialize;
+pub use lictor_types::objects::Registration;
+use lictor_types::objects::{CatalogService, DatacenterCoordinates, Node, NodeCoordinate, NodeServices};
+use lictor_types::routes;
 use serde_json::json;
 
 use crate::error::Result;
@@ -19,22 +18,22 @@ group! {
 impl Catalog<'_> {
     /// Lists the datacenters, nearest first.
     pub fn datacenters(self) -> Query<Vec<String>> {
-        self.0.query_all("catalog/datacenters")
+        self.0.query_all(routes::LIST_DATACENTERS.path)
     }
 
     /// Lists the nodes.
     pub fn nodes(self) -> Query<Vec<Node>> {
-        self.0.query_all("catalog/nodes").changes(Changes::Content)
+        self.0.query_all(routes::LIST_NODES.path).changes(Changes::Content)
     }
 
     /// Reads one node with its service instances.
     pub fn node(self, name: &str) -> Query<Option<NodeServices>> {
-        self.0.query(format!("catalog/node/{name}")).changes(Changes::Content)
+        self.0.query(routes::READ_NODE.path_to(name)).changes(Changes::Content)
     }
 
     /// Lists the names of the services, each with the tags of its instances.
     pub fn services(self) -> Query<BTreeMap<String, Vec<String>>> {
-        self.0.query_with("catalog/services", |response| {
+        self.0.query_with(routes::LIST_SERVICES.path, |response| {
             let services: Option<BTreeMap<String, Option<Vec<String>>>> = response.json()?;
             Ok(services.into_iter().flatten().map(|(name, tags)| (name, tags.unwrap_or_default())).collect())
         })
@@ -42,27 +41,27 @@ impl Catalog<'_> {
 
     /// Lists the instances of one service, regardless of their health.
     pub fn service(self, name: &str) -> Query<Vec<CatalogService>> {
-        self.0.query_all(format!("catalog/service/{name}")).changes(Changes::Content)
+        self.0.query_all(routes::LIST_INSTANCES.path_to(name)).changes(Changes::Content)
     }
 
     /// Lists the LAN coordinates of the nodes.
     pub fn coordinates(self) -> Query<Vec<NodeCoordinate>> {
-        self.0.query_all("coordinate/nodes")
+        self.0.query_all(routes::LIST_COORDINATES.path)
     }
 
     /// Lists the WAN coordinates of the servers of all datacenters.
     pub fn wan_coordinates(self) -> Query<Vec<DatacenterCoordinates>> {
-        self.0.query_all("coordinate/datacenters")
+        self.0.query_all(routes::LIST_DATACENTER_COORDINATES.path)
     }
 
     /// Registers or updates a node that has no agent. Use [`Client::agent`](crate::Client::agent) for other nodes.
     pub async fn register(self, registration: &Registration) -> Result<()> {
-        self.0.put("catalog/register").json(registration).done().await
+        self.0.call(&routes::REGISTER_NODE).json(registration).done().await
     }
 
     /// Removes a node together with its service instances and checks.
     pub async fn deregister_node(self, node: &str) -> Result<()> {
-        self.0.put("catalog/deregister").json(&json!({ "Node": node })).done().await
+        self.0.call(&routes::DEREGISTER_NODE).json(&json!({ "Node": node })).done().await
     }
 
     /// Removes a service instance and its checks.
@@ -80,7 +79,7 @@ impl Catalog<'_> {
             // With an empty ID, the agent would remove the whole node.
             return Err(crate::error::Error::Invalid(format!("cannot deregister: the {field} must not be empty")));
         }
-        self.0.put("catalog/deregister").json(&json!({ "Node": node, field: id })).done().await
+        self.0.call(&routes::DEREGISTER_NODE).json(&json!({ "Node": node, field: id })).done().await
     }
 }
 
@@ -88,44 +87,5 @@ impl Query<Vec<CatalogService>> {
     /// Keeps only the instances that have this tag. Can be repeated.
     pub fn tag(self, tag: &str) -> Self {
         self.param("tag", tag)
-    }
-}
-
-/// A node to register in the catalog, optionally with a service instance and checks.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-#[must_use]
-pub struct Registration {
-    node: String,
-    address: String,
-    node_meta: BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    service: Option<Service>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    checks: Vec<Check>,
-}
-
-impl Registration {
-    /// Creates the registration of a node.
-    pub fn new(node: impl Into<String>, address: impl Into<String>) -> Self {
-        Self { node: node.into(), address: address.into(), ..Self::default() }
-    }
-
-    /// Adds metadata to the node.
-    pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
-        self.node_meta.insert(key.into(), value.into());
-        self
-    }
-
-    /// Sets the service instance.
-    pub fn service(self, service: Service) -> Self {
-        Self { service: Some(service), ..self }
-    }
-
-    /// Adds a check to the node.
-    pub fn check(mut self, mut check: Check) -> Self {
-        check.node.clone_from(&self.node);
-        self.checks.push(check);
-        self
     }
 }

@@ -1,8 +1,13 @@
 //! Tests request encoding, response decoding, timeouts and the classification of errors.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lictor_client::endpoints::agent::{NewCheck, NewService, ServiceUpdate};
+use lictor_client::endpoints::txn::Verb;
+use lictor_client::types::Node;
 use lictor_client::{Error, Op};
+use serde_json::json;
 
 use crate::script::{Reply, Script, ok, status};
 
@@ -40,6 +45,28 @@ async fn a_blocking_query_adds_its_wait_time_to_the_timeout() {
     let error = client.kv().get("a b/%?").after(7).wait(Duration::from_secs(16)).await.unwrap_err();
     assert_eq!(error.to_string(), "the agent did not respond within 47s");
     assert_eq!(script.log(""), ["0 GET /v1/kv/a%20b/%25%3F?index=7&wait=16s&stale=&dc=dc%202"]);
+}
+
+#[test]
+fn a_service_update_distinguishes_empty_from_unchanged() {
+    assert_eq!(json!(ServiceUpdate::default()), json!({}));
+    let update = ServiceUpdate::default().tags([]).meta(BTreeMap::new()).warning_weight(0);
+    assert_eq!(json!(update), json!({ "Tags": [], "Meta": {}, "Weights": { "Warning": 0 } }));
+}
+
+#[test]
+fn inherited_fields_are_sent_in_the_same_object() {
+    let check = NewCheck::ttl("beat", Duration::from_secs(5)).service("web");
+    assert_eq!(json!(check), json!({ "ID": "beat", "Name": "beat", "TTL": "5s", "ServiceID": "web" }));
+    assert_eq!(
+        json!(NewService::new("web", 80).check(check)),
+        json!({ "Name": "web", "Port": 80, "Tags": [], "Checks": [{ "CheckID": "beat", "Name": "beat", "TTL": "5s" }] })
+    );
+    let node = Node::default();
+    assert_eq!(
+        json!(Op::node(Verb::DeleteCas, node.clone())),
+        json!({ "Node": { "Verb": "delete-cas", "Node": node } })
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,37 +1,35 @@
-//! The JSON types for network coordinates.
+//! The JSON objects for network coordinates.
 
-object! {
-    /// A Vivaldi network coordinate. All distances are in seconds.
-    Coordinate / CoordinateJson {
-        /// The position.
+objects! {
+    /// A network coordinate. Distances are in seconds.
+    struct Coordinate / CoordinateJson {
+        /// The position, as eight numbers.
         "Vec" vector: Vec<f64> => [Seconds; DIMENSIONS],
         /// The estimated relative error.
-        "Error" error: f64 => Seconds,
-        /// The offset that is added to every distance.
-        "Adjustment" adjustment: f64 => Seconds,
-        /// The distance from the node to the network's core.
-        "Height" height: f64 => Seconds,
+        "Error" error: f64 as "?" => Seconds,
+        /// An offset for every distance.
+        "Adjustment" adjustment: f64 as "?" => Seconds,
+        /// The distance to the network's core.
+        "Height" height: f64 as "?" => Seconds,
+        example = r#"{"Vec": [0, 0, 0, 0, 0, 0, 0, 0], "Error": 1.5, "Adjustment": 0, "Height": 0.00001}"#
     }
-}
 
-object! {
     /// A node with its coordinate.
-    NodeCoordinate / NodeCoordinateJson<'a> {
+    struct NodeCoordinate / NodeCoordinateJson<'a> {
         /// The name of the node.
         "Node" node: String => &'a str,
-        /// The network segment. Always empty in Lictor.
-        "Segment" segment: String => &'a str,
+        /// Always empty.
+        "Segment" segment: String as "?" => &'a str,
         /// The coordinate.
         "Coord" coord: Coordinate => CoordinateJson,
+        example = r#"{"Node": "db1", "Segment": "", "Coord": "@Coordinate"}"#
     }
-}
 
-object! {
     /// The WAN coordinates of a datacenter's servers.
-    DatacenterCoordinates / DatacenterCoordinatesJson<'a> {
+    struct DatacenterCoordinates / DatacenterCoordinatesJson<'a> {
         /// The datacenter.
         "Datacenter" datacenter: String => &'a str,
-        /// The network area.
+        /// Always `wan`.
         "AreaID" area: String => &'a str,
         /// The servers.
         "Coordinates" coordinates: Vec<NodeCoordinate> => Vec<NodeCoordinateJson<'a>>,

@@ -1,97 +1,100 @@
-//! The JSON types for key history.
+//! The JSON objects for key history.
 
 use super::kv::Entry;
-use crate::declare::Omit;
 
-object! {
+objects! {
+    /// The retention limits of a prefix.
+    schema HistoryLimits {
+        "MaxVersions"? max_versions: Option<u64> = "The number of versions per key.",
+        "MaxAge"? max_age: Option<Nanos> = "The age of a version.",
+        "MaxBytes"? max_bytes: Option<u64> = "The size of all versions.",
+        example = r#"{"MaxVersions": 20, "MaxAge": "720h", "MaxBytes": 67108864}"#
+    }
+
     /// A prefix for which history is enabled.
-    HistoryPrefix / HistoryPrefixJson<'a> {
-        /// The prefix. Empty for all keys.
+    struct HistoryPrefix / HistoryPrefixJson<'a> {
+        /// The prefix.
         "Prefix" prefix: String => Cow<'a, str>,
-        /// The maximum number of versions per key, including the current version.
-        "MaxVersions" max_versions: u32,
-        /// How long a version is kept after it was replaced, such as `720h0m0s`.
-        "MaxAge" max_age: String,
-        /// The maximum total size of all earlier versions under the prefix, in bytes.
-        "MaxBytes" max_bytes: u64,
-        /// The index at which the retained history begins.
+        /// The number of versions per key.
+        "MaxVersions" max_versions: u32 as "?",
+        /// The age of a version.
+        ///
+        /// The age counts from the time at which the version was replaced.
+        "MaxAge" max_age: String as "duration?",
+        /// The size of all versions.
+        "MaxBytes" max_bytes: u64 as "?",
+        /// The first retained index.
         "Since" since: u64,
-        /// The number of keys that have retained history.
+        /// The current number of keys with a history.
         "Keys" keys: usize,
-        /// The current size in bytes, which counts towards `MaxBytes`.
+        /// The current size of the history.
         "Bytes" bytes: u64,
     }
-}
 
-object! {
-    /// A page of the versions of a key, or of the keys under a prefix.
-    KeyHistory / KeyHistoryJson<'a> {
-        /// The history-enabled prefix that covers the requested keys.
+    /// A page of versions.
+    struct KeyHistory / KeyHistoryJson<'a> {
+        /// The prefix for which history is enabled.
         "Prefix" prefix: String => Cow<'a, str>,
-        /// The oldest index at which all requested keys can be read.
+        /// The first retained index.
         "Since" since: u64,
-        /// The versions, newest first.
+        /// The versions.
         "Versions" versions: Vec<KeyVersion> => Vec<KeyVersionJson<'a>>,
-        /// The value of `?cursor` for the next page. Absent on the last page.
-        "Next" [skip_serializing_if = "Omit::is_empty"] next: Option<String>,
+        /// The `cursor` of the next page.
+        "Next"? next: Option<String>,
     }
-}
 
-object! {
-    /// One version of a key.
-    KeyVersion / KeyVersionJson<'a> {
-        /// The key.
+    /// A version of a key.
+    struct KeyVersion / KeyVersionJson<'a> {
+        /// The name.
         "Key" key: String => Cow<'a, str>,
-        /// The index of the change that produced the version.
+        /// The index of the write.
         "Index" index: u64,
-        /// The time of the change, in RFC 3339 format. Absent if the change precedes the retained history.
-        "Time" [skip_serializing_if = "Omit::is_empty"] time: Option<String>,
-        /// The accessor ID of the token that made the change. Absent if the caller lacks `acl:read`, or if the token is
-        /// not known.
-        "AccessorID" [skip_serializing_if = "Omit::is_empty"] accessor_id: Option<String> => Option<Text<Uuid>>,
-        /// The entry, or `None` if the change deleted the key.
+        /// The time of the write.
+        ///
+        /// Absent if the write precedes the retained history.
+        "Time"? time: Option<String> as "time",
+        /// The writer's token.
+        ///
+        /// Absent if the caller lacks `acl:read`, or if the token is not known.
+        "AccessorID"? accessor_id: Option<String> => Option<Text<Uuid>>,
+        /// The entry, or `null` for a deletion.
         "Entry" entry: Option<Entry> => Option<EntryJson<'a>>,
     }
-}
 
-object! {
     /// A page of the differences between two indexes.
-    KeyDiff / KeyDiffJson<'a> {
-        /// The index of the first state.
+    struct KeyDiff as "Diff" / KeyDiffJson<'a> {
+        /// The earlier index.
         "From" from: u64,
-        /// The index at which the diff ends. If the request has no `?to`, this is the current index, which a client can
-        /// pass as `?cas` in a rollback.
+        /// The later index.
+        ///
+        /// Without `?to`, this is the current index, which a rollback can pass as `?cas`.
         "To" to: u64,
-        /// The keys whose existence, value or flags differ, in byte order.
+        /// The keys that differ.
         "Differences" differences: Vec<KeyDifference> => Vec<KeyDifferenceJson<'a>>,
-        /// The value of `?cursor` for the next page. Absent on the last page.
-        "Next" [skip_serializing_if = "Omit::is_empty"] next: Option<String>,
+        /// The `cursor` of the next page.
+        "Next"? next: Option<String>,
     }
-}
 
-object! {
-    /// A key that differs between two indexes, with its entry at each index.
-    KeyDifference / KeyDifferenceJson<'a> {
-        /// The key.
+    /// A key that differs between two indexes.
+    struct KeyDifference as "Difference" / KeyDifferenceJson<'a> {
+        /// The name.
         "Key" key: String => Cow<'a, str>,
-        /// The entry at the index `From`, or `None` if the key did not exist.
+        /// The earlier entry, or `null` if absent.
         "Before" before: Option<Entry> => Option<EntryJson<'a>>,
-        /// The entry at the index `To`, or `None` if the key did not exist.
+        /// The later entry, or `null` if absent.
         "After" after: Option<Entry> => Option<EntryJson<'a>>,
     }
-}
 
-object! {
     /// The outcome of a rollback.
     #[must_use = "check the outcome, because the condition of the rollback may have failed"]
-    RollbackOutcome / RollbackOutcomeJson<'a> {
-        /// Whether the rollback was applied. `false` means that the `?cas` condition failed and nothing was changed.
+    struct RollbackOutcome as "Rollback" / RollbackOutcomeJson<'a> {
+        /// Whether the condition of `cas` was met.
         "Applied" applied: bool,
-        /// The index of the rollback.
+        /// The index of the write.
         "Index" index: u64,
-        /// The keys that were written.
+        /// The written keys.
         "Written" written: Vec<String> => Vec<Cow<'a, str>>,
-        /// The keys that were deleted.
+        /// The deleted keys.
         "Deleted" deleted: Vec<String> => Vec<Cow<'a, str>>,
     }
 }

@@ -1,8 +1,8 @@
 //! The JSON objects of the HTTP API, shared by the server and the client library.
 //!
 //! Each type treats a missing or `null` field as the field's default value and ignores unknown fields, so it can
-//! deserialize the responses of every Lictor and Consul release. Fields are declared in the order in which Consul writes
-//! them.
+//! deserialize the responses of every Lictor and Consul release. The fields of a response are declared in the order in
+//! which Consul writes them.
 
 mod acl;
 mod agent;
@@ -12,7 +12,12 @@ mod coordinate;
 mod exec;
 mod history;
 mod kv;
+mod login;
 mod operator;
+mod query;
+mod services;
+mod session;
+mod txn;
 
 pub use acl::*;
 pub use agent::*;
@@ -23,3 +28,25 @@ pub use exec::*;
 pub use history::*;
 pub use kv::*;
 pub use operator::*;
+pub use services::*;
+pub use session::*;
+pub use txn::*;
+
+/// The declarations of all objects, by subject.
+#[doc(hidden)]
+pub const DECLARATIONS: &[&[crate::Declaration]] = &[
+    acl::DECLARATIONS,
+    agent::DECLARATIONS,
+    catalog::DECLARATIONS,
+    changes::DECLARATIONS,
+    coordinate::DECLARATIONS,
+    exec::DECLARATIONS,
+    history::DECLARATIONS,
+    kv::DECLARATIONS,
+    login::DECLARATIONS,
+    operator::DECLARATIONS,
+    query::DECLARATIONS,
+    services::DECLARATIONS,
+    session::DECLARATIONS,
+    txn::DECLARATIONS,
+];

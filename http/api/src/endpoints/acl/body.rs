@@ -14,6 +14,7 @@ use uuid::Uuid;
 use crate::fields::{self, Fields};
 use crate::go_json;
 use crate::response::Refusal;
+use crate::schema::{self, Body, Nested};
 
 /// The fields that every record type accepts. Clients include these fields when they write back a record that they have
 /// read.
@@ -43,10 +44,10 @@ pub(super) fn id(text: &str, what: &str) -> Result<Uuid, Refusal> {
 }
 
 /// Decodes a request body with `read`. `what` names the record type in error messages.
-pub(super) fn decoded<T>(
+pub(super) fn decoded<O, T>(
     body: &Bytes,
     what: &str,
-    read: impl FnOnce(&Fields<'_>) -> Result<T, Refusal>,
+    read: impl FnOnce(Body<'_, O>) -> Result<T, Refusal>,
 ) -> Result<T, Refusal> {
     let read = |fields: &Fields<'_>| {
         for name in ["Namespace", "Partition"].into_iter().filter(|name| !matches!(&*fields.text(name), "" | "default"))
@@ -55,36 +56,36 @@ pub(super) fn decoded<T>(
         }
         fields.ignore(COMMON);
         // A parser that fails has not asked for all its fields.
-        read(fields).inspect_err(|_| fields.ignore_unknown())
+        read(Body::new(fields)).inspect_err(|_| fields.ignore_unknown())
     };
     go_json::body(body)
         .and_then(|value| fields::object(&value, read))
         .map_err(|why| bad(format!("{what} decoding failed: {why}")))?
 }
 
-pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
+pub(super) fn token(fields: Body<'_, schema::TokenDefinition>) -> Result<TokenSpec, Refusal> {
     fields.ignore(&["Legacy", "AuthMethodNamespace"]);
     if let Some(name) = ["Rules", "Type"].into_iter().find(|name| !fields.text(name).is_empty()) {
         return Err(invalid(format!("{name} cannot be specified for this token: only legacy tokens have this field")));
     }
-    let nanos = fields.nanos("ExpirationTTL");
+    let nanos = fields.expiration_ttl();
     let ttl = Duration::from_nanos(nanos.unsigned_abs());
     if nanos < 0 {
         return Err(invalid(format!("Token Expiration TTL '-{}' should be > 0", duration::format(ttl))));
     }
-    let expires = match &*fields.text("ExpirationTime") {
+    let expires = match &*fields.expiration_time() {
         "" | super::NEVER => None,
         text => Some(
             crate::timestamp::parse(text)
                 .ok_or_else(|| bad(format!("Token decoding failed: {text:?} is not an RFC 3339 timestamp")))?,
         ),
     };
-    let accessor = id(&fields.text("AccessorID"), "Invalid Token: AccessorID")?;
+    let accessor = id(&fields.accessor_id(), "Invalid Token: AccessorID")?;
     let mut spelling = Spelling::default();
-    if fields.text("AccessorID") != accessor.to_string() && !accessor.is_nil() {
-        spelling.accessor = fields.text("AccessorID");
+    if fields.accessor_id() != accessor.to_string() && !accessor.is_nil() {
+        spelling.accessor = fields.accessor_id();
     }
-    let written = fields.text("ExpirationTime");
+    let written = fields.expiration_time();
     if expires.is_some_and(|expires| written != super::json::time(expires)) && written.len() <= LONGEST_TIME {
         spelling.expires = written;
     }
@@ -92,52 +93,56 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
         accessor,
         spelling,
         auth_method: fields.text("AuthMethod"),
-        secret: fields.text("SecretID"),
-        description: fields.text("Description"),
-        grants: Grants { roles: links(fields, "Roles")?, ..grants(fields)? },
-        local_to: fields.flag("Local").then(String::new),
+        secret: fields.secret_id(),
+        description: fields.description(),
+        grants: Grants { roles: links(fields.roles())?, ..grants(fields.grants())? },
+        local_to: fields.local().then(String::new),
         expires,
         ttl: (nanos > 0).then_some(ttl),
     })
 }
 
-pub(super) fn policy(fields: &Fields<'_>) -> Result<Policy, Refusal> {
-    let text = fields.text("Rules");
+pub(super) fn policy(fields: Body<'_, schema::PolicyDefinition>) -> Result<Policy, Refusal> {
+    let text = fields.rules();
     let syntax = Syntax::for_policy(&text);
-    let rules = RuleSet { text, syntax, datacenters: fields.texts("Datacenters").unwrap_or_default() };
-    let (name, description) = (fields.text("Name"), fields.text("Description"));
+    let rules = RuleSet { text, syntax, datacenters: fields.datacenters() };
+    let (name, description) = (fields.name(), fields.description());
     Ok(Policy { id: id(&fields.text("ID"), "Policy ID")?, name, description, rules, ..Policy::default() })
 }
 
-pub(super) fn role(fields: &Fields<'_>) -> Result<Role, Refusal> {
-    let (name, description) = (fields.text("Name"), fields.text("Description"));
-    Ok(Role { id: id(&fields.text("ID"), "Role ID")?, name, description, grants: grants(fields)?, ..Role::default() })
+pub(super) fn role(fields: Body<'_, schema::RoleDefinition>) -> Result<Role, Refusal> {
+    let (name, description) = (fields.name(), fields.description());
+    Ok(Role {
+        id: id(&fields.text("ID"), "Role ID")?,
+        name,
+        description,
+        grants: grants(fields.grants())?,
+        ..Role::default()
+    })
 }
 
-fn links(fields: &Fields<'_>, name: &str) -> Result<Vec<Link>, Refusal> {
-    let link = |link: &Fields<'_>| {
-        let name = link.text("Name");
-        Ok(Link { id: id(&link.text("ID"), "The ID of a linked policy or role")?, name })
+fn links(links: Nested<'_, Vec<schema::Link>>) -> Result<Vec<Link>, Refusal> {
+    let link = |link: Body<'_, schema::Link>| {
+        let name = link.name();
+        Ok(Link { id: id(&link.id(), "The ID of a linked policy or role")?, name })
     };
-    fields.objects(name, link).into_iter().collect()
+    links.read(link).into_iter().collect()
 }
 
 /// Reads the grants that both tokens and roles have.
-fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
+fn grants(fields: Body<'_, schema::Grants>) -> Result<Grants, Refusal> {
     if fields.value("TemplatedPolicies").is_some_and(|policies| *policies != json!([])) {
         return Err(bad(
             "templated policies are not supported: use the field ServiceIdentities, NodeIdentities or Policies instead",
         ));
     }
-    let services = fields.objects("ServiceIdentities", |identity| ServiceIdentity {
-        name: identity.text("ServiceName"),
-        datacenters: identity.texts("Datacenters").unwrap_or_default(),
-    });
-    let nodes = fields.objects("NodeIdentities", |identity| NodeIdentity {
-        name: identity.text("NodeName"),
-        datacenter: identity.text("Datacenter"),
-    });
-    Ok(Grants { policies: links(fields, "Policies")?, roles: Vec::new(), services, nodes })
+    let services = fields
+        .service_identities()
+        .read(|identity| ServiceIdentity { name: identity.service_name(), datacenters: identity.datacenters() });
+    let nodes = fields
+        .node_identities()
+        .read(|identity| NodeIdentity { name: identity.node_name(), datacenter: identity.datacenter() });
+    Ok(Grants { policies: links(fields.policies())?, roles: Vec::new(), services, nodes })
 }
 
 #[cfg(test)]

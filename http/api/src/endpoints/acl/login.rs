@@ -10,9 +10,9 @@ use uuid::Uuid;
 
 use super::body::{self, bad, decoded, invalid};
 use super::records::{ONE, admit, named_id, query, written_id};
-use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, Unparsed, text};
 use crate::response::Refusal;
+use crate::schema::{self, Body};
 
 pub(crate) fn methods(form: Form<'_>) -> Parsing {
     query(form, Shape::Read, || Ok(Query::AuthMethods))
@@ -65,9 +65,9 @@ pub(crate) fn delete_rule(form: Form<'_>) -> Parsing {
 
 pub(crate) fn login(form: Form<'_>) -> Parsing {
     change(form, || {
-        let read = |fields: &Fields<'_>| {
-            let mut login = Login::new(fields.text("AuthMethod"), fields.text("BearerToken"));
-            login.meta = fields.pairs("Meta").unwrap_or_default();
+        let read = |fields: Body<'_, schema::Login>| {
+            let mut login = Login::new(fields.auth_method(), fields.bearer_token());
+            login.meta = fields.meta();
             Ok(login)
         };
         Ok(AuthChange::Login(decoded(&form.body()?, "Login", read)?))
@@ -95,31 +95,32 @@ fn rule_id(form: Form<'_>) -> Result<Uuid, Refusal> {
     named_id(form.name, "binding rule")
 }
 
-fn method(fields: &Fields<'_>) -> Result<AuthMethod, Refusal> {
+fn method(fields: Body<'_, schema::AuthMethodDefinition>) -> Result<AuthMethod, Refusal> {
     if !fields.objects("NamespaceRules", |_| ()).is_empty() {
         fields.refuse("NamespaceRules are a Consul Enterprise feature".to_owned());
     }
-    let nanos = u64::try_from(fields.nanos("MaxTokenTTL")).map_err(|_| invalid("MaxTokenTTL cannot be negative"))?;
+    let settings = fields.settings();
+    let nanos = u64::try_from(settings.max_token_ttl()).map_err(|_| invalid("MaxTokenTTL cannot be negative"))?;
     let mut method = AuthMethod::default();
-    method.name = fields.text("Name");
-    method.kind = fields.text("Type");
-    method.display_name = fields.text("DisplayName");
-    method.description = fields.text("Description");
+    method.name = settings.name();
+    method.kind = settings.kind();
+    method.display_name = settings.display_name();
+    method.description = settings.description();
     method.max_token_ttl = Duration::from_nanos(nanos);
-    method.token_locality = fields.text("TokenLocality");
-    method.config = fields.value("Config").map_or_else(|| "{}".to_owned(), Value::to_string);
+    method.token_locality = settings.token_locality();
+    method.config = fields.config().map_or_else(|| "{}".to_owned(), Value::to_string);
     Ok(method)
 }
 
-fn rule(fields: &Fields<'_>) -> Result<BindingRule, Refusal> {
-    let variable = fields.object("BindVars", |variables| variables.text("Name"));
+fn rule(fields: Body<'_, schema::BindingRuleDefinition>) -> Result<BindingRule, Refusal> {
+    let variable = fields.bind_vars().read(|variables| variables.name());
     let mut rule = BindingRule::default();
     rule.id = body::id(&fields.text("ID"), "Binding Rule ID")?;
-    rule.description = fields.text("Description");
-    rule.auth_method = fields.text("AuthMethod");
-    rule.selector = fields.text("Selector");
-    rule.bind_type = fields.text("BindType");
-    rule.bind_name = fields.text("BindName");
+    rule.description = fields.description();
+    rule.auth_method = fields.auth_method();
+    rule.selector = fields.selector();
+    rule.bind_type = fields.bind_type();
+    rule.bind_name = fields.bind_name();
     rule.bind_vars_name = variable.unwrap_or_default();
     Ok(rule)
 }

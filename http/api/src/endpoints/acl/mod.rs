@@ -16,7 +16,8 @@ use serde::Serialize;
 
 use crate::form::{ApiCall, Form, Parsed, Parsing, Shape, decoded, required};
 use crate::response::Refusal;
-use crate::types::AclReplicationJson;
+use crate::schema::{self, Body};
+use crate::types::{AclReplicationJson, LegacyTokenJson};
 
 /// Go's zero time, which Consul shows for an event that has never happened.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -96,13 +97,13 @@ fn new_token(body: &Bytes) -> Result<NewToken, Refusal> {
     if body.is_empty() {
         return Ok(NewToken { kind: default_kind(), ..NewToken::default() });
     }
-    decoded(body, |fields| {
+    decoded(body, |fields: Body<'_, schema::LegacyTokenDefinition>| {
         fields.ignore(&["CreateIndex", "ModifyIndex"]);
         NewToken {
-            id: fields.text("ID"),
-            name: fields.text("Name"),
-            kind: if fields.has("Type") { fields.text("Type") } else { default_kind() },
-            rules: fields.text("Rules"),
+            id: fields.id(),
+            name: fields.name(),
+            kind: fields.kind().unwrap_or_else(default_kind),
+            rules: fields.rules(),
         }
     })
 }
@@ -129,21 +130,7 @@ impl AclReplicationJson {
     }
 }
 
-/// A legacy ACL token in Consul's JSON format.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct TokenJson<'t> {
-    #[serde(rename = "ID")]
-    id: &'t str,
-    name: &'t str,
-    #[serde(rename = "Type")]
-    kind: String,
-    rules: &'t str,
-    create_index: u64,
-    modify_index: u64,
-}
-
-impl<'t> From<&'t Token> for TokenJson<'t> {
+impl<'t> From<&'t Token> for LegacyTokenJson<'t> {
     fn from(token: &'t Token) -> Self {
         Self {
             id: &token.id,

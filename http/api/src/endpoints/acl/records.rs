@@ -10,11 +10,14 @@ use super::body::{self, bad, decoded};
 use super::{call, datacenter, json};
 use crate::form::{Form, Parsed, Parsing, ServerTask, Shape, Unparsed, text};
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::schema::{self, Body};
 
 pub(super) const ONE: Shape = Shape::Own(json::one);
 
 pub(crate) fn bootstrap(form: Form<'_>) -> Parsing {
-    change(form, || Ok(Change::Bootstrap { secret: optional_field(form, "BootstrapSecret")? }))
+    change(form, || {
+        Ok(Change::Bootstrap { secret: optional_field(form, |it: Body<'_, schema::Bootstrap>| it.bootstrap_secret())? })
+    })
 }
 
 pub(crate) fn create_token(form: Form<'_>) -> Parsing {
@@ -32,7 +35,10 @@ pub(crate) fn update_token(form: Form<'_>) -> Parsing {
 pub(crate) fn clone_token(form: Form<'_>) -> Parsing {
     change(form, || {
         let accessor = named_id(form.name.strip_suffix(b"/clone").unwrap_or(form.name), "token")?;
-        Ok(Change::CloneToken { accessor, description: optional_field(form, "Description")? })
+        Ok(Change::CloneToken {
+            accessor,
+            description: optional_field(form, |it: Body<'_, schema::TokenClone>| it.description())?,
+        })
     })
 }
 
@@ -179,9 +185,9 @@ fn token(form: Form<'_>) -> Result<TokenSpec, Unparsed> {
 }
 
 /// Reads a string field from the body. An empty body yields an empty string.
-fn optional_field(form: Form<'_>, name: &str) -> Result<String, Unparsed> {
+fn optional_field<O>(form: Form<'_>, read: fn(Body<'_, O>) -> String) -> Result<String, Unparsed> {
     let body = form.body()?;
-    Ok(if body.is_empty() { String::new() } else { decoded(&body, "Token", |fields| Ok(fields.text(name)))? })
+    Ok(if body.is_empty() { String::new() } else { decoded(&body, "Token", |fields| Ok(read(fields)))? })
 }
 
 pub(super) fn named_id(name: &[u8], what: &str) -> Result<Uuid, Refusal> {

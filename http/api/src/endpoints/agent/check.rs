@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::definition;
 use crate::form::{Form, Parsing, Shape, decoded, parsed, text};
 use crate::response::Refusal;
+use crate::schema::{self, Body};
 use crate::types::CheckJson;
 
 /// Parses a request for the agent's checks.
@@ -56,7 +57,8 @@ fn set(form: Form<'_>, status: &str) -> Parsing {
 /// Parses a check update. The status and the output are in the body, which allows longer output than `?note`.
 pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.check_method()?;
-    let (status, output) = decoded(&form.body()?, |fields| (fields.text("Status"), fields.text("Output")))?;
+    let (status, output) =
+        decoded(&form.body()?, |fields: Body<'_, schema::CheckUpdate>| (fields.status(), fields.output()))?;
     form.call_here(Request::UpdateCheck { id: text(form.name), status, output }, Shape::Empty)
 }
 

@@ -8,10 +8,9 @@ use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
 use lictor_core::api::{Error, Reply, Response};
 use serde_json::{Value, json};
 
-use super::service::LocalServiceJson;
 use crate::form::{Form, Parsing, Shape, required};
 use crate::response::{self, HttpResponse, Target};
-use crate::types::CheckJson;
+use crate::types::{CheckJson, LocalServiceJson};
 
 const MAINTENANCE: &str = "maintenance";
 

@@ -18,6 +18,7 @@ use crate::endpoints::acl;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::go_json::go_boolean;
 use crate::response::{self, Refusal};
+use crate::schema::{self, Body};
 
 /// Parses a request for the agent's configuration and statistics.
 pub(crate) fn own(form: Form<'_>) -> Parsing {
@@ -72,7 +73,7 @@ pub(crate) fn leave(form: Form<'_>) -> Parsing {
 pub(crate) fn set_token(form: Form<'_>) -> Parsing {
     form.check_method()?;
     acl::datacenter(form)?;
-    let secret = decoded(&form.body()?, |fields| fields.text("Token"))?;
+    let secret = decoded(&form.body()?, |fields: Body<'_, schema::AgentToken>| fields.token())?;
     let which = match &*text(form.name) {
         "default" | "acl_token" => AgentToken::Default,
         "agent" | "acl_agent_token" => AgentToken::Agent,

@@ -13,7 +13,8 @@ use super::maintenance;
 use crate::definition;
 use crate::form::{Form, Parsing, Shape, decoded, parsed, required, text};
 use crate::response::{self, Refusal};
-use crate::types::ServiceJson;
+use crate::schema::{self, Body};
+use crate::types::LocalServiceJson;
 
 /// Parses a request for the agent's services.
 pub(crate) fn list(form: Form<'_>) -> Parsing {
@@ -66,18 +67,20 @@ pub(crate) fn register(form: Form<'_>) -> Parsing {
 pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let id = required(form.name, "Missing service ID")?;
-    let update = decoded(&form.body()?, |fields| {
-        let tags = fields.texts("Tags");
-        let add_tags = fields.texts("AddTags").unwrap_or_default();
-        let remove_tags = fields.texts("RemoveTags").unwrap_or_default();
-        let meta = fields.pairs("Meta");
-        let set_meta = fields.pairs("Setmeta").unwrap_or_default();
-        let remove_meta = fields.texts("RemoveMeta").unwrap_or_default();
-        let weights = fields.object("Weights", |weights| {
-            ["Passing", "Warning"].map(|name| weights.has(name).then(|| weights.number(name)))
-        });
-        let [passing_weight, warning_weight] = weights.unwrap_or_default();
-        ServiceUpdate { id, tags, add_tags, remove_tags, meta, set_meta, remove_meta, passing_weight, warning_weight }
+    let update = decoded(&form.body()?, |fields: Body<'_, schema::ServiceUpdate>| {
+        let (passing_weight, warning_weight) =
+            fields.weights().read(|it| (it.passing(), it.warning())).unwrap_or_default();
+        ServiceUpdate {
+            id,
+            tags: fields.tags(),
+            add_tags: fields.add_tags(),
+            remove_tags: fields.remove_tags(),
+            meta: fields.meta(),
+            set_meta: fields.set_meta(),
+            remove_meta: fields.remove_meta(),
+            passing_weight,
+            warning_weight,
+        }
     })?;
     form.call_here(Request::UpdateService(Box::new(update)), Shape::Empty)
 }
@@ -101,18 +104,6 @@ impl Serialize for ServicesJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.0.iter().map(|service| (&service.id, LocalServiceJson::new(service, self.1))))
     }
-}
-
-/// The JSON form of a service that is registered with the agent.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct LocalServiceJson<'s> {
-    #[serde(flatten)]
-    service: ServiceJson<'s>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    datacenter: &'s str,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    content_hash: String,
 }
 
 impl<'s> LocalServiceJson<'s> {

@@ -10,10 +10,11 @@ use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX};
 use lictor_core::time::Duration;
 use serde_json::{Value, json};
 
-use crate::fields::Fields;
+use crate::definition::positive;
 use crate::form::decoded;
 use crate::params::Params;
 use crate::response::Refusal;
+use crate::schema::{self, Body};
 
 /// The maximum length of a job's command in the job list, in bytes. The same limit applies to each filter.
 const DESCRIPTION_BYTES: usize = 1024;
@@ -73,56 +74,48 @@ pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<
 
 /// Parses the field `MinHealthyTime` of a job, which [`Options`] does not hold. Fails if the time is invalid or negative.
 pub fn read_min_healthy_time(body: &Bytes) -> Result<Duration, Refusal> {
-    let nanos = decoded(body, |fields| {
+    let nanos = decoded(body, |fields: Body<'_, schema::Job>| {
         // `read` checks the other fields.
         fields.ignore_unknown();
-        fields.nanos("MinHealthyTime")
+        fields.min_healthy_time()
     })?;
     u64::try_from(nanos)
         .map(Duration::from_nanos)
         .map_err(|_| Refusal::bad_request("MinHealthyTime must not be negative"))
 }
 
-fn job_fields(fields: &Fields<'_>) -> JobFields {
-    let text_or = |name: &str, default: &str| {
-        if fields.has(name) { fields.text(name) } else { default.to_owned() }
-    };
-    let time_or = |name: &str, default: Duration| match fields.has(name) {
-        // A negative duration counts as zero.
-        true => Duration::from_nanos(u64::try_from(fields.nanos(name)).unwrap_or(0)),
-        false => default,
-    };
+fn job_fields(fields: Body<'_, schema::Job>) -> JobFields {
     // `read_min_healthy_time` reads this field.
     fields.ignore(&["MinHealthyTime"]);
-    let waits = fields.flag("WaitHealthy");
+    let waits = fields.wait_healthy();
     if fields.has("HealthTimeout") && !waits {
         fields.refuse("HealthTimeout needs WaitHealthy".to_owned());
     }
     let options = Options {
-        prefix: text_or("Prefix", DEFAULT_PREFIX),
-        node: fields.text("Node"),
-        service: fields.text("Service"),
-        tag: fields.text("Tag"),
-        wait: time_or("Wait", DEFAULT_WAIT),
-        wait_repl: time_or("WaitRepl", DEFAULT_WAIT_REPL),
-        service_name: fields.text("ServiceName"),
-        node_meta: fields.pairs("NodeMeta").unwrap_or_default(),
-        filter: fields.text("Filter"),
-        dry_run: fields.flag("DryRun"),
-        timeout: (fields.nanos("Timeout") != 0).then(|| time_or("Timeout", Duration::ZERO)),
-        wait_healthy: waits.then(|| time_or("HealthTimeout", DEFAULT_HEALTH_WAIT)),
+        prefix: fields.prefix().unwrap_or_else(|| DEFAULT_PREFIX.to_owned()),
+        node: fields.node(),
+        service: fields.service(),
+        tag: fields.tag(),
+        wait: fields.wait().map_or(DEFAULT_WAIT, positive),
+        wait_repl: fields.wait_repl().map_or(DEFAULT_WAIT_REPL, positive),
+        service_name: fields.service_name(),
+        node_meta: fields.node_meta(),
+        filter: fields.filter(),
+        dry_run: fields.dry_run(),
+        timeout: Some(fields.timeout()).filter(|nanos| *nanos != 0).map(positive),
+        wait_healthy: waits.then(|| fields.health_timeout().map_or(DEFAULT_HEALTH_WAIT, positive)),
         ..Options::default()
     };
     JobFields {
-        command: fields.text("Command"),
-        args: fields.texts("Args").unwrap_or_default(),
-        script: fields.text("Script"),
-        name: fields.text("Name"),
-        params: fields.pairs("Params").unwrap_or_default(),
+        command: fields.command(),
+        args: fields.args(),
+        script: fields.script(),
+        name: fields.name(),
+        params: fields.params(),
         options,
-        max_failures: fields.number("MaxFailures"),
-        max_parallel: fields.number("MaxParallel"),
-        canary: fields.text("Canary"),
+        max_failures: fields.max_failures(),
+        max_parallel: fields.max_parallel(),
+        canary: fields.canary(),
     }
 }
 

@@ -9,9 +9,9 @@ use lictor_core::api::exec::{Inbox, Piece, Progress, Request};
 use lictor_core::exec::layout::DEFAULT_PREFIX;
 use lictor_core::id::SessionId;
 
-use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::response::Refusal;
+use crate::schema::{self, Body};
 use crate::types::{Base64, ExecChunkJson, ExecInboxJson};
 
 /// Parses a request that opens an output stream.
@@ -25,7 +25,9 @@ pub(crate) fn open(form: Form<'_>) -> Parsing {
 pub(crate) fn collect(form: Form<'_>) -> Parsing {
     let (prefix, session) = job(form)?;
     let (wait, _) = form.params.waiting()?;
-    let progress = decoded(&form.body()?, |fields| fields.objects("Nodes", progress))?.into_iter().collect();
+    let progress = decoded(&form.body()?, |fields: Body<'_, schema::OutputProgress>| fields.nodes().read(progress))?
+        .into_iter()
+        .collect();
     form.call_here(Request::Collect { prefix, session, progress, wait }, Shape::Json)
 }
 
@@ -44,9 +46,9 @@ fn job(form: Form<'_>) -> Result<(String, SessionId), Refusal> {
 }
 
 /// Parses a node's name and its progress. The progress states how much of the node's output the client has received.
-fn progress(fields: &Fields<'_>) -> (String, Progress) {
-    let number = |name| u32::try_from(fields.unsigned(name)).unwrap_or(u32::MAX);
-    (fields.text("Node"), Progress { taken: number("Taken"), have: number("Have") })
+fn progress(fields: Body<'_, schema::NodeProgress>) -> (String, Progress) {
+    let number = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+    (fields.node(), Progress { taken: number(fields.taken()), have: number(fields.have()) })
 }
 
 impl From<Inbox> for ExecInboxJson {
