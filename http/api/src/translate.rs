@@ -318,9 +318,8 @@ impl Api {
     ) -> Result<Parsed, Unparsed> {
         let Routed { head, route, name, params, .. } = routed;
         let token = params.token(head.token.as_deref());
-        (route.parse)(Form {
+        routes::parser(route)(Form {
             route,
-            table: routes::SUBJECTS,
             method: &head.method,
             name,
             params,

@@ -36,7 +36,7 @@ const GENERAL: [&str; 20] = [
     "relay-factor",
 ];
 
-/// The paths that accept a parameter which their row does not list, because it cannot narrow the write.
+/// The paths that accept a parameter which their route does not list, because it cannot narrow the write.
 const UNLISTED: [(&str, &str); 3] = [
     // Some clients use one URL for all methods.
     ("kv/", "recurse"),

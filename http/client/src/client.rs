@@ -12,6 +12,7 @@ use futures_util::FutureExt as _;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, VARY};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use lictor_types::objects::AFTER;
+use lictor_types::routes::Route;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -204,8 +205,16 @@ impl Client {
         }
     }
 
-    pub(crate) fn put(&self, path: impl Into<String>) -> Request {
-        self.request(Method::PUT, path)
+    /// Creates a request to a route whose path has no placeholder.
+    pub(crate) fn call(&self, route: &Route) -> Request {
+        // The agent would read a missing name as an empty one, which can select all objects.
+        assert!(route.name.is_empty(), "the path of {} needs a name", route.id);
+        self.request(route.method(), route.path)
+    }
+
+    /// Creates a request to a route, with `name` in place of the path's placeholder.
+    pub(crate) fn call_on(&self, route: &Route, name: &str) -> Request {
+        self.request(route.method(), route.path_to(name))
     }
 }
 

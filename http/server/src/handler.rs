@@ -243,7 +243,7 @@ impl Handler {
         let mut read: Option<Bytes> = None;
         let question = loop {
             let is_large =
-                read.as_ref().is_some_and(|body| body.len() > SMALL_BODY_BYTES && routed.route.path() != "kv/");
+                read.as_ref().is_some_and(|body| body.len() > SMALL_BODY_BYTES && routed.route.path != "kv/");
             let parser = if is_large { Some(memory.memory().await.parsers.acquire().await) } else { None };
             let parsed = self.api.parse(&routed, read.take(), &|remarks| self.remarks.log(remarks));
             drop(parser);
@@ -263,8 +263,8 @@ impl Handler {
                     };
                     return Box::pin(serving).await;
                 }
-                Err(Unparsed::NeedsBody) if routed.route.path() == "kv/" => self.value_limits,
-                Err(Unparsed::NeedsBody) if routed.route.path() == "changes" => {
+                Err(Unparsed::NeedsBody) if routed.route.path == "kv/" => self.value_limits,
+                Err(Unparsed::NeedsBody) if routed.route.path == "changes" => {
                     request_body::Limits { bytes: ChangeStream::BODY_BYTES, ..self.context.limits }
                 }
                 Err(Unparsed::NeedsBody) => self.context.limits,
@@ -273,7 +273,7 @@ impl Handler {
             };
             read = match request_body::read(body.as_mut(), *announced, limits, memory).await {
                 Ok(bytes) => Some(bytes),
-                Err(failure) if failure.status() == StatusCode::PAYLOAD_TOO_LARGE && routed.route.path() == "txn" => {
+                Err(failure) if failure.status() == StatusCode::PAYLOAD_TOO_LARGE && routed.route.path == "txn" => {
                     return Err(response::failed(&Error::TxnTooLarge { limit: limits.bytes }));
                 }
                 Err(failure) => return Err(failure),

@@ -77,7 +77,7 @@ impl Served {
         Self {
             endpoint: route.map_or(0, |route| 1 + routes::number_of(route)) * Self::METHODS.len() + method,
             method: Self::METHODS[method],
-            path: route.map(Route::path),
+            path: route.map(|route| route.path),
             status: status.as_u16(),
             refusal: if status.is_success() { None } else { refusal(response) },
             duration: end - start,

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use clashes::Listener;
 use lictor_api::restrictions::Restrictions;
-use lictor_api::{Route, routes};
+use lictor_api::routes;
 use lictor_core::migration::survey::Survey;
 
 use super::addresses::{Address, PeerAddresses, api_addresses};
@@ -55,7 +55,7 @@ impl Endpoints {
             config.allow_write_http_from.as_deref().unwrap_or_default(),
         )?;
         for entry in config.block_endpoints.iter().flatten().filter(|entry| !ui::is_blocked_by(config, entry)) {
-            Restrictions::check_entry(entry, routes::all().map(Route::path))?;
+            Restrictions::check_entry(entry, routes::all().map(|route| route.path))?;
         }
 
         let endpoints = Self { peers, client_addr, http, https, restrictions, tls, domain, dns, wan };

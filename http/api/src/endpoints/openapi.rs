@@ -9,7 +9,7 @@ use crate::form::{Form, Parsing};
 use crate::response::{HttpResponse, JSON, Refusal};
 
 /// The path of the route, relative to `/v1/`.
-pub(crate) const PATH: &str = "openapi.json";
+pub(crate) const PATH: &str = lictor_types::routes::READ_DESCRIPTION.path;
 
 /// The contents of `docs/reference/openapi.json`, which a test in `reference` generates.
 const DESCRIPTION: &[u8] = include_bytes!("../../openapi.json");

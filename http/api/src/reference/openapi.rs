@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use lictor_types::routes::{Outcome, Variant};
 use serde_json::{Map, Value, json};
 
 use super::schema::{self, without_links};
-use super::source::{Field, Operation, Source, in_scope};
+use super::source::{Field, Source, in_scope};
+use super::subjects;
 use crate::form::Route;
-use crate::routes::SUBJECTS;
+use crate::routes;
 
 /// The error statuses that any route can return.
 const COMMON_ERRORS: [u16; 5] = [400, 403, 429, 500, 503];
@@ -18,15 +20,13 @@ const LINE_BYTES: usize = 160;
 /// Returns the OpenAPI description as JSON text.
 pub(super) fn description(source: &Source) -> String {
     let mut paths = json!({});
-    for (subject, routes) in SUBJECTS {
-        for route in *routes {
-            let path = format!("/v1/{}{}", route.path, route.name.replace('<', "{").replace('>', "}"));
-            for method in route.methods.split(", ") {
-                paths[&path][method.to_lowercase()] = operation(source, subject, route, method);
-            }
+    for route in routes::all() {
+        let path = format!("/v1/{}{}", route.path, route.name.replace('<', "{").replace('>', "}"));
+        for method in route.methods.split(", ") {
+            paths[&path][method.to_lowercase()] = operation(source, route, method);
         }
     }
-    let tags: Vec<_> = SUBJECTS.iter().map(|(subject, _)| json!({ "name": subject })).collect();
+    let tags: Vec<_> = subjects().map(|(subject, _)| json!({ "name": subject })).collect();
     let sections = [
         ("openapi", json!("3.1.0")),
         ("info", json!({ "title": "Lictor", "version": "1", "description": source.common.introduction.trim() })),
@@ -77,30 +77,41 @@ fn components(source: &Source) -> Value {
     components
 }
 
-fn operation(source: &Source, subject: &str, route: &Route, method: &str) -> Value {
-    let key = source.operation_key(method, route);
-    let operation = &source.operations[&key];
-    let suffix =
-        if key.starts_with('*') { format!("{}{}", &method[..1], method[1..].to_lowercase()) } else { String::new() };
+fn operation(source: &Source, route: &Route, method: &str) -> Value {
+    let variant = route.variants.iter().find(|variant| variant.method == method);
+    let is_id_shared = variant.is_none() && route.methods.split(", ").count() > route.variants.len() + 1;
+    let route = match variant {
+        Some(&Variant { id, body, reply, errors, .. }) => &Route { id, body, reply, errors, ..*route },
+        None => route,
+    };
+    let id = if is_id_shared { format!("{}_{method}", route.id) } else { route.id.to_owned() };
     let text = without_links(route.summary);
     let (summary, details) = text.split_once(". ").unwrap_or((text.as_str(), ""));
     let needs = if route.needs.is_empty() { "none" } else { route.needs.trim_end_matches('.') };
     let mut json = json!({
-        "operationId": format!("{}{suffix}", operation.id),
-        "tags": [subject],
+        "operationId": camel_case(&id),
+        "tags": [route.subject],
         "summary": summary.trim_end_matches('.'),
         "description": format!("{details}\n\nPermissions: {needs}.").trim_start(),
-        "parameters": parameters(source, route, operation),
-        "responses": responses(source, route, method, operation),
+        "parameters": parameters(source, route),
+        "responses": responses(source, route, method),
     });
-    if let Some(body) = &operation.body {
+    let body = route.body;
+    if !body.is_empty() {
         json["requestBody"] =
             json!({ "required": !body.ends_with('?'), "content": content(source, body.trim_end_matches('?')) });
     }
     json
 }
 
-fn parameters(source: &Source, route: &Route, operation: &Operation) -> Vec<Value> {
+/// Converts a name such as `READ_KEY` to `readKey`.
+fn camel_case(name: &str) -> String {
+    let mut words = name.split('_');
+    let first = words.next().unwrap_or_default().to_lowercase();
+    words.fold(first, |start, word| format!("{start}{}{}", &word[..1], word[1..].to_lowercase()))
+}
+
+fn parameters(source: &Source, route: &Route) -> Vec<Value> {
     let common = &source.common;
     let defined = |fields: &[Field], name: &str| {
         let field = in_scope(fields, name, route);
@@ -117,7 +128,7 @@ fn parameters(source: &Source, route: &Route, operation: &Operation) -> Vec<Valu
     let has_max_stale = route.takes("stale") && route.takes("wait");
     for name in listed.split_whitespace().chain(has_max_stale.then_some("max_stale")).chain(["pretty"]) {
         let field = defined(&common.parameters, name);
-        if operation.requires.contains(&field.name) {
+        if route.required.contains(&name) {
             let mut required = parameter(source, &field, "query");
             required["required"] = true.into();
             parameters.push(required);
@@ -135,37 +146,36 @@ fn parameters(source: &Source, route: &Route, operation: &Operation) -> Vec<Valu
     parameters
 }
 
-fn responses(source: &Source, route: &Route, method: &str, operation: &Operation) -> Value {
+fn responses(source: &Source, route: &Route, method: &str) -> Value {
     let conditional = [
         (301, !route.name.is_empty()),
         (401, route.path.starts_with("acl/")),
-        (413, operation.body.is_some()),
+        (413, !route.body.is_empty()),
         (507, method != "GET" && route.takes("dc")),
     ];
     let conditional = conditional.into_iter().filter_map(|(status, applies)| applies.then_some(status));
     let mut responses = json!({ "default": reference("responses", "Error") });
-    for status in conditional.chain(COMMON_ERRORS).chain(operation.errors.iter().copied()) {
+    for status in conditional.chain(COMMON_ERRORS).chain(route.errors.iter().copied()) {
         responses[status.to_string()] = reference("responses", &format!("Status{status}"));
     }
 
-    let success = operation.returns.iter().map(|returns| ("200", "The request was processed.", returns));
-    let others = operation.also.iter().map(|(status, (about, returns))| (status.as_str(), about.as_str(), returns));
-    for (status, about, returns) in success.chain(others) {
+    let success = Outcome { status: 200, reply: route.reply, about: "The request was processed." };
+    for Outcome { status, reply, about } in [&success].into_iter().chain(route.also).filter(|it| !it.reply.is_empty()) {
         let mut response = json!({ "description": about });
-        if returns != "empty" {
-            response["content"] = content(source, returns).into();
+        if *reply != "empty" {
+            response["content"] = content(source, reply).into();
         }
-        for name in header_names(route, operation) {
+        for name in header_names(route) {
             response["headers"][name] = reference("headers", name);
         }
-        responses[status] = response;
+        responses[status.to_string()] = response;
     }
     responses
 }
 
 /// Returns the names of the headers that the operation's results may have.
-fn header_names<'o>(route: &Route, operation: &'o Operation) -> BTreeSet<&'o str> {
-    let mut names: BTreeSet<_> = operation.headers.iter().map(String::as_str).collect();
+fn header_names(route: &Route) -> BTreeSet<&'static str> {
+    let mut names: BTreeSet<_> = route.headers.iter().copied().collect();
     if route.takes("index") {
         names.insert("X-Consul-Index");
     }

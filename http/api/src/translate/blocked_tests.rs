@@ -125,7 +125,7 @@ fn each_step_of_a_job_blocks_remote_execution() {
 
 #[test]
 fn misleading_entries_are_refused() {
-    let check = |entry: &str| Restrictions::check_entry(entry, routes::all().map(Route::path));
+    let check = |entry: &str| Restrictions::check_entry(entry, routes::all().map(|route| route.path));
     for entry in ["/V1/kv/", "/v1/KV/a", "/V1", "/kv/", "/v1/kv/?recurse", "/v1/snapshot/", "/v1/acls", "/v2"] {
         assert!(check(entry).is_err(), "{entry}");
     }

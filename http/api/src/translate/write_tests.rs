@@ -50,9 +50,6 @@ const WITHOUT_BODY: &str = "kv/ session/renew/ session/destroy/ agent/service/de
     agent/leave agent/reload agent/maintenance query/ operator/raft/peer operator/raft/transfer-leader acl/token/ \
     acl/policy/ acl/role/ acl/auth-method/ acl/binding-rule/ acl/logout acl/destroy/ acl/clone/";
 
-/// The writes whose body is not JSON.
-const WITH_BYTES: [&str; 4] = ["PUT kv/", "PUT event/fire/", "PUT snapshot", "POST acl/rules/translate"];
-
 /// The reviewed list of parameters that a write may ignore. Client libraries add them to all requests.
 const IGNORED: &str = "dc=dc1 datacenter=dc1 pretty raw ns=default partition=default peer= stale=1 consistent leader \
     cached max_stale=1s index=7 hash=a wait=1s near=_agent wan=1 connect=true global merge-central-config \
@@ -119,7 +116,7 @@ impl Write {
         let row = BODIES.lines().filter_map(|row| row.split_once(' ')).find(|(start, _)| template.starts_with(start));
         let ignores_body =
             WITHOUT_BODY.split(' ').any(|path| path == route.path) && (row.is_none() || method == "DELETE");
-        let has_json = !ignores_body && !WITH_BYTES.contains(&&*format!("{method} {}", route.path));
+        let has_json = !ignores_body && !route.body.starts_with("bytes");
         let body = has_json.then(|| match (method, route.path) {
             ("POST", "exec/output/") => json!({"Nodes": [{"Node": "n"}]}),
             _ => serde_json::from_str(row.unwrap_or_else(|| panic!("add {line} to a list of this test")).1).unwrap(),

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
 use lictor_types::objects::ChangeEvent;
+use lictor_types::routes;
 
 use super::Subscription;
 use crate::client::{Client, Request, decode};
@@ -100,9 +101,9 @@ fn request(client: &Client, subscription: &Subscription, cursor: Option<&str>) -
     let params = params.into_iter().flat_map(|(name, values)| values.iter().map(move |value| (name, value)));
     // Prefer GET, because some proxies and agents restrict write requests.
     let request = if params.clone().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= MAX_QUERY_BYTES {
-        params.fold(client.request(Method::GET, "changes"), |request, (name, value)| request.param(name, value))
+        params.fold(client.call(&routes::STREAM_CHANGES), |request, (name, value)| request.param(name, value))
     } else {
-        client.request(Method::POST, "changes").json(selectors)
+        client.request(Method::POST, routes::STREAM_CHANGES.path).json(selectors)
     };
     let request = match subscription.consistency {
         Consistency::Default => request,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use lictor_types::objects::Event;
+use lictor_types::routes;
 
 use crate::client::Request;
 use crate::error::Result;
@@ -16,12 +17,12 @@ group! {
 impl Events<'_> {
     /// Returns a request that fires an event when it is awaited.
     pub fn fire(self, name: &str, payload: impl AsRef<[u8]>) -> Fire {
-        Fire(self.0.put(format!("event/fire/{name}")).body(Bytes::copy_from_slice(payload.as_ref())))
+        Fire(self.0.call_on(&routes::FIRE_EVENT, name).body(Bytes::copy_from_slice(payload.as_ref())))
     }
 
     /// Lists the recent events that the agent has received, oldest first.
     pub fn list(self) -> Query<Vec<Event>> {
-        self.0.query_all("event/list").changes(Changes::Events)
+        self.0.query_all(routes::LIST_EVENTS.path).changes(Changes::Events)
     }
 
     /// Lists the recent events with this name, or all of them if the name is empty.

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use lictor_base::api::MAX_PAGE_ITEMS;
 use lictor_base::duration;
 use lictor_types::objects::{Entry, HistoryPrefix, KeyDiff, KeyHistory, NEXT_AFTER, RollbackOutcome};
+use lictor_types::routes::{self, Route};
 use percent_encoding::percent_decode;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -42,17 +43,17 @@ group! {
 impl<'a> History<'a> {
     /// Lists the prefixes that have history enabled, with their retention limits.
     pub fn prefixes(self) -> Query<Vec<HistoryPrefix>> {
-        self.0.query_with("history/prefixes", json)
+        self.0.query_with(routes::LIST_HISTORY_PREFIXES.path, json)
     }
 
     /// Enables history for a prefix, or replaces all of its retention limits. An empty prefix matches every key.
     pub fn enable(self, prefix: &str) -> Enable {
-        Enable { request: self.0.put(format!("history/prefix/{prefix}")), bounds: Map::new() }
+        Enable { request: self.0.call_on(&routes::ENABLE_HISTORY, prefix), bounds: Map::new() }
     }
 
     /// Disables history for a prefix and discards its versions. Returns false if history was not enabled for exactly this prefix.
     pub async fn disable(self, prefix: &str) -> Result<bool> {
-        json(self.0.request(Method::DELETE, format!("history/prefix/{prefix}")).send().await?)
+        json(self.0.call_on(&routes::DISABLE_HISTORY, prefix).send().await?)
     }
 
     /// Selects one key.
@@ -84,7 +85,9 @@ impl Selection<'_> {
                 "the maximum number of versions to list (`limit`) must be at least 1".to_owned(),
             ));
         }
-        let page = |left: usize| self.query("history/kv", json::<KeyHistory>).param("limit", left.min(MAX_PAGE_ITEMS));
+        let page = |left: usize| {
+            self.query(&routes::LIST_VERSIONS, json::<KeyHistory>).param("limit", left.min(MAX_PAGE_ITEMS))
+        };
         let mut all = page(limit).await?;
         while let Some(cursor) = all.next.as_ref().filter(|_| all.versions.len() < limit) {
             let more = page(limit - all.versions.len()).continuation("cursor", cursor.clone()).await?;
@@ -96,7 +99,7 @@ impl Selection<'_> {
 
     /// Reads the entries as they were at `index`, sorted by key. For one key, the result has at most one entry.
     pub async fn at(self, index: u64) -> Result<Vec<Entry>> {
-        let mut query = self.query("kv", |response| response.confirmed("at")).param("at", index);
+        let mut query = self.query(&routes::READ_KEY, |response| response.confirmed("at")).param("at", index);
         if self.is_prefix {
             query = query.param("limit", MAX_PAGE_ITEMS);
         }
@@ -114,7 +117,7 @@ impl Selection<'_> {
     /// Lists the keys whose existence, value or flags differ between two indexes. If `to` is `None`, compares with the
     /// current state.
     pub async fn diff(self, from: u64, to: Option<u64>) -> Result<KeyDiff> {
-        let query = self.query("history/diff", json::<KeyDiff>).param("from", from);
+        let query = self.query(&routes::READ_DIFF, json::<KeyDiff>).param("from", from);
         let mut all = to.into_iter().fold(query.clone(), |query, to| query.param("to", to)).await?;
         while let Some(cursor) = &all.next {
             let more = query.clone().param("to", all.to).continuation("cursor", cursor.clone()).await?;
@@ -128,12 +131,12 @@ impl Selection<'_> {
     /// rollback is one atomic write. If `cas` is given, the rollback is applied only if no selected key has changed
     /// after that index.
     pub async fn rollback(self, to: u64, cas: Option<u64>) -> Result<RollbackOutcome> {
-        json(self.write(Method::PUT, "history/rollback", cas).param("to", to).send().await?)
+        json(self.write(&routes::ROLL_BACK, cas).param("to", to).send().await?)
     }
 
     /// Discards the earlier versions and keeps the current values.
     pub async fn purge(self) -> Result<()> {
-        json::<bool>(self.write(Method::DELETE, "history/kv", None).send().await?).map(drop)
+        json::<bool>(self.write(&routes::PURGE_HISTORY, None).send().await?).map(drop)
     }
 
     /// Deletes the keys and discards their versions in one atomic write. Returns false if `cas` is given and differs
@@ -141,16 +144,16 @@ impl Selection<'_> {
     pub async fn delete_and_purge(self, cas: Option<u64>) -> Result<bool> {
         // Use the history route, because an agent without history support rejects it. Such an agent would treat
         // `DELETE /v1/kv/KEY?purge` as a plain deletion.
-        json(self.write(Method::DELETE, "history/kv", cas).param("delete", "").send().await?)
+        json(self.write(&routes::PURGE_HISTORY, cas).param("delete", "").send().await?)
     }
 
-    fn query<T>(self, route: &str, decode: fn(Response) -> Result<T>) -> Query<T> {
-        let query = self.client.query_with(format!("{route}/{}", self.name), decode);
+    fn query<T>(self, route: &Route, decode: fn(Response) -> Result<T>) -> Query<T> {
+        let query = self.client.query_with(route.path_to(self.name), decode);
         if self.is_prefix { query.param("recurse", "") } else { query }
     }
 
-    fn write(self, method: Method, route: &str, cas: Option<u64>) -> Request {
-        let request = self.client.request(method, format!("{route}/{}", self.name));
+    fn write(self, route: &Route, cas: Option<u64>) -> Request {
+        let request = self.client.call_on(route, self.name);
         let request = cas.into_iter().fold(request, |request, cas| request.param("cas", cas));
         if self.is_prefix { request.param("recurse", "") } else { request }
     }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Method;
 use lictor_base::api::check_ttl;
 use lictor_base::duration;
 use lictor_types::objects::{Entry, EntryWithTtl, NEXT_AFTER, STORE_INDEX};
+use lictor_types::routes;
 use percent_encoding::percent_decode;
 use serde::de::DeserializeOwned;
 
@@ -35,23 +35,28 @@ group! {
 impl Kv<'_> {
     /// Reads one key.
     pub fn get(self, key: &str) -> Query<Option<Entry>> {
-        self.0.query_with(format!("kv/{key}"), first_or_missing)
+        self.0.query_with(routes::READ_KEY.path_to(key), first_or_missing)
     }
 
     /// Reads all entries whose key starts with `prefix`, sorted by key.
     pub fn list(self, prefix: &str) -> Query<Vec<Entry>> {
-        self.0.query_with(format!("kv/{prefix}"), list_or_missing).param("recurse", "")
+        self.0.query_with(routes::READ_KEY.path_to(prefix), list_or_missing).param("recurse", "")
     }
 
     /// Lists the keys that start with `prefix`. If `separator` is not empty, each key is truncated after the first
     /// separator that follows the prefix.
     pub fn keys(self, prefix: &str, separator: &str) -> Query<Vec<String>> {
-        self.0.query_with(format!("kv/{prefix}"), list_or_missing).param("keys", "").param("separator", separator)
+        self.0
+            .query_with(routes::READ_KEY.path_to(prefix), list_or_missing)
+            .param("keys", "")
+            .param("separator", separator)
     }
 
     /// Reads one key with its TTL. Fails with [`Error::Unsupported`] if the agent does not support TTLs.
     pub fn get_with_ttl(self, key: &str) -> Query<Option<EntryWithTtl>> {
-        self.0.query_with(format!("kv/{key}"), |response| first_or_missing(response.confirmed("ttl")?)).param("ttl", "")
+        self.0
+            .query_with(routes::READ_KEY.path_to(key), |response| first_or_missing(response.confirmed("ttl")?))
+            .param("ttl", "")
     }
 
     /// Reads the first page of the entries whose key starts with `prefix`. `limit` is the maximum number of entries, up to 10,000.
@@ -72,7 +77,7 @@ impl Kv<'_> {
     /// # }
     /// ```
     pub fn list_page(self, prefix: &str, limit: u32) -> Query<Page<EntryWithTtl>> {
-        self.0.query_with(format!("kv/{prefix}"), Page::decode).param("recurse", "").param("limit", limit)
+        self.0.query_with(routes::READ_KEY.path_to(prefix), Page::decode).param("recurse", "").param("limit", limit)
     }
 
     /// Lists keys like [`keys`](Self::keys), but returns only the first page. See [`list_page`](Self::list_page) for
@@ -85,13 +90,13 @@ impl Kv<'_> {
     ///
     /// A write that leaves the value, the flags and the lock as they are keeps the modify index, and wakes no watch.
     pub fn put(self, key: &str, value: impl AsRef<[u8]>) -> Put {
-        let request = self.0.put(format!("kv/{key}")).body(Bytes::copy_from_slice(value.as_ref()));
+        let request = self.0.call_on(&routes::WRITE_KEY, key).body(Bytes::copy_from_slice(value.as_ref()));
         Put { request, key: key.to_owned(), ttl: None }
     }
 
     /// Deletes a key. Deleting a missing key succeeds.
     pub fn delete(self, key: &str) -> Delete {
-        Delete(self.0.request(Method::DELETE, format!("kv/{key}")))
+        Delete(self.0.call_on(&routes::DELETE_KEY, key))
     }
 
     /// Deletes all keys that start with `prefix`. An empty prefix deletes every key. Fails with status 413 if the keys

@@ -1,8 +1,9 @@
 //! Endpoints for cluster operators: Raft, autopilot, the gossip keyring and snapshots.
 
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use lictor_types::objects::{Autopilot, ClusterHealth, Keyring, RaftConfiguration};
+use lictor_types::routes::{self, Route};
 use serde_json::json;
 
 use crate::error::Result;
@@ -17,80 +18,84 @@ group! {
 impl Operator<'_> {
     /// Reads the leader's address, or `None` if there is no leader.
     pub fn leader(self) -> Query<Option<String>> {
-        self.0.query_with("status/leader", |response| Ok(Some(response.json::<String>()?).filter(|at| !at.is_empty())))
+        self.0.query_with(routes::READ_LEADER.path, |response| {
+            Ok(Some(response.json::<String>()?).filter(|at| !at.is_empty()))
+        })
     }
 
     /// Lists the addresses of the voters.
     pub fn peers(self) -> Query<Vec<String>> {
-        self.0.query_all("status/peers")
+        self.0.query_all(routes::LIST_PEERS.path)
     }
 
     /// Reads the Raft configuration.
     pub fn raft_configuration(self) -> Query<RaftConfiguration> {
-        self.0.query("operator/raft/configuration")
+        self.0.query(routes::READ_RAFT_CONFIGURATION.path)
     }
 
     /// Removes the peer with this ID from the Raft configuration.
     pub async fn remove_peer_by_id(self, id: &str) -> Result<()> {
-        self.0.request(Method::DELETE, "operator/raft/peer").param("id", id).done().await
+        self.0.call(&routes::REMOVE_PEER).param("id", id).done().await
     }
 
     /// Removes the peer with this address from the Raft configuration.
     pub async fn remove_peer_by_address(self, address: &str) -> Result<()> {
-        self.0.request(Method::DELETE, "operator/raft/peer").param("address", address).done().await
+        self.0.call(&routes::REMOVE_PEER).param("address", address).done().await
     }
 
     /// Transfers leadership to the peer with this ID, or to any suitable peer if `id` is `None`.
     pub async fn transfer_leader(self, id: Option<&str>) -> Result<()> {
-        let request = self.0.request(Method::POST, "operator/raft/transfer-leader");
+        let request = self.0.call(&routes::TRANSFER_LEADERSHIP);
         request.param_unless_empty("id", id.unwrap_or_default()).done().await
     }
 
     /// Reads the autopilot settings.
     pub fn autopilot(self) -> Query<Autopilot> {
-        self.0.query("operator/autopilot/configuration")
+        self.0.query(routes::READ_AUTOPILOT.path)
     }
 
     /// Replaces the autopilot settings, provided that `settings.modify_index` matches the stored modify index. Returns
     /// whether the settings were replaced.
     pub async fn set_autopilot(self, settings: &Autopilot) -> Result<bool> {
-        let request = self.0.put("operator/autopilot/configuration");
+        let request = self.0.call(&routes::SET_AUTOPILOT);
         request.param("cas", settings.modify_index).json(settings).decoded().await
     }
 
     /// Reads the health of the servers. An unhealthy cluster is not an error.
     pub fn health(self) -> Query<ClusterHealth> {
         // The agent reports an unhealthy cluster with the status 429.
-        self.0.query_with("operator/autopilot/health", |response| response.json_despite(StatusCode::TOO_MANY_REQUESTS))
+        self.0.query_with(routes::READ_CLUSTER_HEALTH.path, |response| {
+            response.json_despite(StatusCode::TOO_MANY_REQUESTS)
+        })
     }
 
     /// Lists the gossip encryption keys of each pool.
     pub fn keyrings(self) -> Query<Vec<Keyring>> {
-        self.0.query_all("operator/keyring")
+        self.0.query_all(routes::LIST_GOSSIP_KEYS.path)
     }
 
     /// Installs a gossip encryption key on all members.
     pub async fn install_key(self, key: &str) -> Result<()> {
-        self.change_keyring(Method::POST, key).await
+        self.change_keyring(&routes::INSTALL_GOSSIP_KEY, key).await
     }
 
     /// Makes an installed key the primary key, which is used for encryption.
     pub async fn use_key(self, key: &str) -> Result<()> {
-        self.change_keyring(Method::PUT, key).await
+        self.change_keyring(&routes::USE_GOSSIP_KEY, key).await
     }
 
     /// Removes a key from all members.
     pub async fn remove_key(self, key: &str) -> Result<()> {
-        self.change_keyring(Method::DELETE, key).await
+        self.change_keyring(&routes::REMOVE_GOSSIP_KEY, key).await
     }
 
-    async fn change_keyring(self, method: Method, key: &str) -> Result<()> {
-        self.0.request(method, "operator/keyring").json(&json!({ "Key": key })).done().await
+    async fn change_keyring(self, route: &Route, key: &str) -> Result<()> {
+        self.0.call(route).json(&json!({ "Key": key })).done().await
     }
 
     /// Downloads a snapshot archive.
     pub async fn save_snapshot(self) -> Result<Body> {
-        self.0.query::<()>("snapshot").to_request().download().await
+        self.0.query::<()>(routes::SAVE_SNAPSHOT.path).to_request().download().await
     }
 
     /// Replaces the cluster's state with the contents of a snapshot archive. `length` is the archive's size, if it is
@@ -128,7 +133,7 @@ impl Operator<'_> {
         from_datacenter: Option<&str>,
         is_forced: bool,
     ) -> Result<Option<String>> {
-        let mut request = self.0.put("snapshot");
+        let mut request = self.0.call(&routes::RESTORE_SNAPSHOT);
         if let Some(name) = from_datacenter {
             request = request.param("from-datacenter", name);
         }

@@ -40,7 +40,7 @@ fn find_fields(folder: &Path, fields: &mut BTreeSet<(String, String)>) {
 
 fn route_urls() -> BTreeSet<String> {
     let name = |path: &str| if path.ends_with('/') { "5ca1ab1e-0000-4000-8000-000000000000" } else { "" };
-    lictor_api::routes::all().map(|route| format!("/v1/{}{}?wait=1ms", route.path(), name(route.path()))).collect()
+    lictor_api::routes::all().map(|route| format!("/v1/{}{}?wait=1ms", route.path, name(route.path))).collect()
 }
 
 pub(super) fn of_routes(agent: &Agent) -> Vec<Input> {

@@ -8,7 +8,7 @@ use crate::form::{Form, Parsing};
 use crate::response::{self, HEALTH_REASON, HttpResponse, Refusal};
 
 /// The path of the route, relative to `/v1/`.
-pub(crate) const PATH: &str = "agent/ready";
+pub(crate) const PATH: &str = lictor_types::routes::READ_READINESS.path;
 
 /// Rejects a request that [`Api::probe`](crate::Api::probe) has not answered.
 pub(crate) fn refuse(form: Form<'_>) -> Parsing {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use http::{Method, StatusCode};
+use http::StatusCode;
+use lictor_types::routes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -26,53 +27,59 @@ impl Acl<'_> {
     /// ```
     pub async fn login(self, method: &str, jwt: &str, meta: &BTreeMap<String, String>) -> Result<Record> {
         let body = json!({ "AuthMethod": method, "BearerToken": jwt, "Meta": meta });
-        Record::decode(self.0.request(Method::POST, "acl/login").json(&body).send().await?)
+        Record::decode(self.0.call(&routes::LOG_IN).json(&body).send().await?)
     }
 
     /// Deletes the client's token, which must have been created by a login.
     pub async fn logout(self) -> Result<()> {
-        self.0.request(Method::POST, "acl/logout").done().await
+        self.0.call(&routes::LOG_OUT).done().await
     }
 
     /// Creates an auth method, or replaces the method of the same name.
     pub async fn set_auth_method(self, method: &AuthMethod) -> Result<AuthMethod> {
-        self.0.put("acl/auth-method").json(method).send().await?.json()
+        self.0.call(&routes::CREATE_AUTH_METHOD).json(method).send().await?.json()
     }
 
     /// Reads an auth method. Returns `None` if the method does not exist.
     pub fn auth_method(self, name: &str) -> Query<Option<AuthMethod>> {
-        self.0.query_with(format!("acl/auth-method/{name}"), optional)
+        self.0.query_with(routes::READ_AUTH_METHOD.path_to(name), optional)
     }
 
     /// Lists the auth methods, without their configurations.
     pub fn auth_methods(self) -> Query<Vec<AuthMethod>> {
-        self.0.query_all("acl/auth-methods")
+        self.0.query_all(routes::LIST_AUTH_METHODS.path)
     }
 
     /// Deletes an auth method together with its binding rules and the tokens that it has issued.
     pub async fn delete_auth_method(self, name: &str) -> Result<()> {
-        self.0.request(Method::DELETE, format!("acl/auth-method/{name}")).done().await
+        self.0.call_on(&routes::DELETE_AUTH_METHOD, name).done().await
     }
 
     /// Creates a binding rule if its ID is empty, and otherwise replaces the rule with that ID.
     pub async fn set_binding_rule(self, rule: &BindingRule) -> Result<BindingRule> {
-        let separator = if rule.id.is_empty() { "" } else { "/" };
-        self.0.put(format!("acl/binding-rule{separator}{}", rule.id)).json(rule).send().await?.json()
+        let request = if rule.id.is_empty() {
+            self.0.call(&routes::CREATE_BINDING_RULE)
+        } else {
+            self.0.call_on(&routes::UPDATE_BINDING_RULE, &rule.id)
+        };
+        request.json(rule).send().await?.json()
     }
 
     /// Reads a binding rule. Returns `None` if the rule does not exist.
     pub fn binding_rule(self, id: &str) -> Query<Option<BindingRule>> {
-        self.0.query_with(format!("acl/binding-rule/{id}"), optional)
+        self.0.query_with(routes::READ_BINDING_RULE.path_to(id), optional)
     }
 
     /// Lists the binding rules of one auth method, or of all methods.
     pub fn binding_rules(self, method: Option<&str>) -> Query<Vec<BindingRule>> {
-        method.into_iter().fold(self.0.query_all("acl/binding-rules"), |query, name| query.param("authmethod", name))
+        method
+            .into_iter()
+            .fold(self.0.query_all(routes::LIST_BINDING_RULES.path), |query, name| query.param("authmethod", name))
     }
 
     /// Deletes a binding rule. Tokens that were issued by earlier logins keep their permissions.
     pub async fn delete_binding_rule(self, id: &str) -> Result<()> {
-        self.0.request(Method::DELETE, format!("acl/binding-rule/{id}")).done().await
+        self.0.call_on(&routes::DELETE_BINDING_RULE, id).done().await
     }
 }
 
