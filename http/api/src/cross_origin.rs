@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use http::Uri;
 use http::header::{ACCEPT_LANGUAGE, HOST, HeaderMap, HeaderName, ORIGIN, REFERER, USER_AGENT};
 use http::uri::Authority;
-use lictor_core::api::{Request, acl, event, keyring, operator, status};
+use lictor_core::api::{Request, acl, catalog, coordinate};
 
 /// The `Sec-Fetch-Site` header, which says whether a request comes from the same site or another one. Browsers send it
 /// only to secure origins, such as HTTPS or localhost.
@@ -100,16 +100,15 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String], listener: Listener, 
 /// Returns whether a request changes state. The HTTP method alone does not show this, because several endpoints accept
 /// GET for writes, as they did in Consul.
 pub(crate) fn changes_state(request: &Request) -> bool {
-    let reads = match request {
-        Request::Agent(request) => request.is_read(),
-        Request::Status(status::Request::Leader | status::Request::Peers)
-        | Request::Acl(acl::Request::Permit(_))
-        | Request::Event(event::Request::List { .. })
-        | Request::Operator(operator::Request::AutopilotHealth)
-        | Request::Keyring(keyring::Request::List) => true,
-        request => request.read_options().is_some(),
-    };
-    !reads
+    // These reads are also rejected if they come from a page that may not write.
+    let is_handled_as_write = matches!(
+        request,
+        Request::Acl(acl::Request::Hold(_) | acl::Request::Replication)
+            | Request::Catalog(catalog::Request::Datacenters)
+            | Request::Coordinate(coordinate::Request::Datacenters)
+            | Request::Exec(_)
+    );
+    is_handled_as_write || !request.is_read()
 }
 
 /// Returns the content of the `Host` header.
@@ -217,7 +216,7 @@ mod tests {
 
     #[test]
     fn get_endpoints_that_change_state_are_detected() {
-        use lictor_core::api::agent;
+        use lictor_core::api::{agent, status};
 
         let changes = |request: Request| changes_state(&request);
         assert!(

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use lictor_api::Head;
-use lictor_api::audit::{self, Accessors, Entry, REFUSED};
+use lictor_api::audit::{Accessors, Entry, REFUSED};
 use lictor_core::api::{Completion, Error, Request, Submission};
 use lictor_core::time::Instant;
 use lictor_core::view::View;
@@ -126,9 +126,9 @@ impl Auditor {
     /// Returns the backend for the web UI. This backend creates a separate audit record for each write.
     pub(crate) fn ui_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
-        Backend::new(move |submission| match audit::is_write(&submission.call.request) {
-            true => Box::pin(Arc::clone(&auditor).write_for_ui(submission)),
-            false => auditor.call_for_request(submission),
+        Backend::new(move |submission| match submission.call.request.is_read() {
+            true => auditor.call_for_request(submission),
+            false => Box::pin(Arc::clone(&auditor).write_for_ui(submission)),
         })
     }
 

@@ -245,7 +245,7 @@ impl Coalescer {
             // response.
             let call = std::mem::replace(&mut question.call, Call::new(status::Request::Leader));
             question.call.datacenter.clone_from(&call.datacenter);
-            is_write = lictor_api::audit::is_write(&call.request);
+            is_write = !call.request.is_read();
             call
         };
         let (mut reply, warning) = reply_and_warning(self.call.submit(call.into()).await);

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::ServiceUpdate;
 use super::catalog::ServiceDetails;
+use super::object::id_or_name;
+use super::{Need, ServiceUpdate, describe};
 use crate::coordinate::Coordinate;
 use crate::time::Duration;
 
@@ -126,6 +127,72 @@ pub enum Request {
     UpdateService(Box<ServiceUpdate>),
 }
 
+describe! {
+    Request;
+    "agent.agent_info": Self::AgentInfo =>
+        kind: LocalRead, need: ReadAgent, objects: [];
+    "agent.members": Self::Members { .. } =>
+        kind: LocalRead, need: AgentToken, objects: [], path: at("agent/members", "");
+    "agent.join": Self::Join { addresses, .. } =>
+        kind: LocalWrite, need: WriteAgent, objects: addresses.iter().map(|address| Object::address(address));
+    "agent.force_leave": Self::ForceLeave { node, .. } =>
+        kind: LocalWrite, need: ForceLeave, objects: named([("node", node)]), path: at("agent/force-leave/", node);
+    "agent.leave": Self::Leave =>
+        kind: LocalWrite, need: WriteAgent, objects: [];
+    "agent.services": Self::Services =>
+        kind: LocalRead, need: AgentToken, objects: [];
+    "agent.service": Self::Service { .. } =>
+        kind: LocalRead, need: AgentToken, objects: [];
+    "agent.services_named": Self::ServicesNamed(_) =>
+        kind: LocalRead, need: AgentToken, objects: [];
+    "agent.checks": Self::Checks =>
+        kind: LocalRead, need: AgentToken, objects: [];
+    "agent.register_service": Self::RegisterService(it) =>
+        kind: LocalWrite, need: need_to_register(it.has_command()),
+        objects: named([("service", id_or_name(&it.id, &it.name))]);
+    "agent.replace_service": Self::ReplaceService(it) =>
+        kind: LocalWrite, need: need_to_register(it.has_command()),
+        objects: named([("service", id_or_name(&it.id, &it.name))]);
+    // An update is a partial registration, and a search for the changes of a service should find both.
+    "agent.register_service": Self::UpdateService(update) =>
+        kind: LocalWrite, need: AgentToken, objects: named([("service", &update.id)]);
+    "agent.deregister_service": Self::DeregisterService { id } =>
+        kind: LocalWrite, need: AgentToken, objects: named([("service", id)]),
+        path: at("agent/service/deregister/", id);
+    "agent.register_check": Self::RegisterCheck(it) =>
+        kind: LocalWrite, need: need_to_register(it.has_command()),
+        objects: named([("check", id_or_name(&it.id, &it.name))]);
+    "agent.deregister_check": Self::DeregisterCheck { id } =>
+        kind: LocalWrite, need: AgentToken, objects: named([("check", id)]);
+    "agent.update_check": Self::UpdateCheck { id, .. } =>
+        kind: LocalWrite, need: AgentToken, objects: named([("check", id)]);
+    "agent.service_maintenance": Self::ServiceMaintenance { id, enable, .. } =>
+        kind: LocalWrite, need: AgentToken, objects: named([("service", id), maintenance(*enable)]),
+        path: at("agent/service/maintenance/", id);
+    "agent.node_maintenance": Self::NodeMaintenance { enable, .. } =>
+        kind: LocalWrite, need: AgentToken, objects: named([maintenance(*enable)]), path: at("agent/maintenance", "");
+    "agent.set_token": Self::SetToken { which, .. } =>
+        kind: LocalWrite, need: SetAgentToken, objects: named([("agent-token", which.audit_name())]);
+    "agent.authorize_certificate": Self::AuthorizeCertificate(node) =>
+        kind: LocalRead, need: Certify(node), objects: [];
+    "agent.step_down": Self::StepDown =>
+        kind: LocalWrite, need: Ownership, objects: [];
+    "agent.redefine": Self::Redefine(_) =>
+        kind: LocalWrite, need: Ownership, objects: [];
+    "agent.set_log_level": Self::SetLogLevel(_) =>
+        kind: LocalWrite, need: Ownership, objects: [];
+    "agent.reconfigure": Self::Reconfigure(_) =>
+        kind: LocalWrite, need: Ownership, objects: [];
+}
+
+const fn need_to_register(has_command: bool) -> Need<'static> {
+    if has_command { Need::ScriptToken } else { Need::AgentToken }
+}
+
+const fn maintenance(enable: bool) -> (&'static str, &'static str) {
+    ("maintenance", if enable { "on" } else { "off" })
+}
+
 /// The engine settings that a reload can change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -182,27 +249,17 @@ pub enum ScriptChecks {
 impl Request {
     /// Returns whether the request registers a check that has a command.
     pub(crate) fn names_script(&self) -> bool {
-        let has_command = |check: &CheckDefinition| !check.script.is_empty() || !check.args.is_empty();
         match self {
-            Self::RegisterCheck(check) => has_command(check),
-            Self::RegisterService(service) | Self::ReplaceService(service) => service.checks.iter().any(has_command),
+            Self::RegisterCheck(check) => check.has_command(),
+            Self::RegisterService(service) | Self::ReplaceService(service) => service.has_command(),
             _ => false,
         }
     }
+}
 
-    /// Returns whether the request is read-only.
-    #[must_use]
-    pub const fn is_read(&self) -> bool {
-        matches!(
-            self,
-            Self::AgentInfo
-                | Self::Members { .. }
-                | Self::Services
-                | Self::Checks
-                | Self::Service { .. }
-                | Self::ServicesNamed(_)
-                | Self::AuthorizeCertificate(_)
-        )
+impl ServiceDefinition {
+    fn has_command(&self) -> bool {
+        self.checks.iter().any(CheckDefinition::has_command)
     }
 }
 
@@ -349,6 +406,10 @@ const FAILURES_BEFORE_CRITICAL: &str = ":failures-before-critical";
 /// with a colon, so the formats of messages and state files need no new fields. If a build of Lictor does not know an
 /// option, the check fails instead of running without the option.
 impl CheckDefinition {
+    const fn has_command(&self) -> bool {
+        !self.script.is_empty() || !self.args.is_empty()
+    }
+
     /// Decodes the check's options. They are stored as special entries (pseudo-headers) in the check's map of HTTP
     /// headers.
     #[must_use]

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::ReadOptions;
 use super::health::SERVER_SERVICE;
+use super::object::{Object, id_or_name, named};
 pub use super::service::{ServiceAddress, ServiceDetails, Weights};
+use super::{ReadOptions, describe};
 use crate::id::Index;
 use crate::time::Duration;
 
@@ -242,6 +243,38 @@ pub enum Request {
     },
     /// Like [`Register`](Self::Register), but leaves the node's record unchanged if the node already exists.
     RegisterKeepingNode(Box<Registration>),
+}
+
+describe! {
+    Request;
+    "catalog.register": Self::Register(what) =>
+        kind: Write, need: Register(what), objects: what.objects();
+    "catalog.register_keeping_node": Self::RegisterKeepingNode(what) =>
+        kind: Write, need: RegisterKeepingNode(what), objects: what.objects(), path: at("catalog/register", "");
+    "catalog.deregister": Self::Deregister(what) =>
+        kind: Write, need: Deregister(what),
+        objects: named([("node", &what.node), ("service", &what.service_id), ("check", &what.check_id)]),
+        path: at("catalog/deregister", "");
+    "catalog.datacenters": Self::Datacenters =>
+        kind: Datacenters, need: Nothing, objects: [], path: at("catalog/datacenters", "");
+    "catalog.nodes": Self::Nodes { read, .. } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("catalog/nodes", "");
+    "catalog.services": Self::Services { read, .. } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("catalog/services", "");
+    "catalog.service": Self::Service { read, .. } =>
+        kind: Read(Table, read), need: Token, objects: [];
+    "catalog.node": Self::Node { name, read } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("catalog/node/", name);
+    "catalog.at": Self::At { read, .. } =>
+        kind: Read(Table, read), need: Token, objects: [];
+}
+
+impl Registration {
+    fn objects(&self) -> impl Iterator<Item = Object<'_>> {
+        let service = self.service.as_ref().map_or("", |service| id_or_name(&service.id, &service.name));
+        let checks = self.checks.iter().map(|check| Object::new("check", id_or_name(&check.id, &check.name)));
+        named([("node", &self.node.name), ("service", service)]).chain(checks)
+    }
 }
 
 /// An instance of a service with its node.

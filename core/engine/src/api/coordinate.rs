@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ReadOptions;
+use super::{ReadOptions, describe};
 use crate::coordinate::Coordinate;
 
 /// An operation on coordinates.
@@ -17,6 +17,16 @@ pub enum Request {
     },
     /// Updates an agent's coordinate. Not available over HTTP.
     Update(NodeCoordinate),
+}
+
+describe! {
+    Request;
+    "coordinate.datacenters": Self::Datacenters =>
+        kind: Datacenters, need: Nothing, objects: [];
+    "coordinate.nodes": Self::Nodes { read } =>
+        kind: Read(Table, read), need: Token, objects: [];
+    "coordinate.update": Self::Update(update) =>
+        kind: Write, need: WriteNode(&update.node), objects: named([("node", &update.node)]);
 }
 
 /// The coordinate of a node.

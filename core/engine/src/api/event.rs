@@ -6,6 +6,7 @@ pub use lictor_base::api::index_of;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::describe;
 use crate::id::LamportTime;
 use crate::time::Duration;
 
@@ -52,6 +53,21 @@ pub enum Request {
         /// The maximum time to block (`?wait=`), subject to the usual limits of blocking queries.
         wait: Option<Duration>,
     },
+}
+
+describe! {
+    Request;
+    "event.fire": Self::Fire(event) =>
+        kind: Fire, need: FireEvent(&event.name),
+        objects: named([
+            ("event", &event.name),
+            ("node-filter", &event.node_filter),
+            ("service-filter", &event.service_filter),
+            ("tag-filter", &event.tag_filter),
+        ]),
+        path: at("event/fire/", &event.name);
+    "event.list": Self::List { .. } =>
+        kind: LocalRead, need: AgentToken, objects: [];
 }
 
 /// The response to [`Request::List`].

@@ -15,6 +15,7 @@ use uuid::Uuid;
 pub(crate) use commands::check_call;
 pub use commands::{Commands, NamedCommand, Parameter};
 
+use super::describe;
 use crate::id::{PeerId, SessionId};
 pub use crate::rules::acl::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, NAMED_SESSION_PREFIX};
 use crate::time::Duration;
@@ -48,6 +49,17 @@ pub enum Request {
         /// The session that locks the job's keys.
         session: SessionId,
     },
+}
+
+describe! {
+    Request;
+    // In addition to `WriteJob`, only the token that opened an inbox can read it. See `exec/collector.rs`.
+    "exec.open": Self::Open { prefix, session } =>
+        kind: LocalWrite, need: WriteJob(prefix, *session), objects: named([("prefix", prefix)]);
+    "exec.collect": Self::Collect { prefix, session, .. } =>
+        kind: LocalRead, need: WriteJob(prefix, *session), objects: named([("prefix", prefix)]);
+    "exec.close": Self::Close { prefix, session } =>
+        kind: LocalWrite, need: WriteJob(prefix, *session), objects: named([("prefix", prefix)]);
 }
 
 impl Request {

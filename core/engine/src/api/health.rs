@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Check, Filter, Node, Service};
-use super::{Error, ReadOptions};
+use super::{Error, ReadOptions, describe};
 
 /// The status of a check that succeeded.
 pub const PASSING: &str = "passing";
@@ -85,6 +85,18 @@ pub enum Request {
         /// The consistency mode and blocking options.
         read: ReadOptions,
     },
+}
+
+describe! {
+    Request;
+    "health.node": Self::Node { name, read } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("health/node/", name);
+    "health.checks": Self::Checks { read, .. } =>
+        kind: Read(Table, read), need: Token, objects: [];
+    "health.service": Self::Service { name, read, .. } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("health/service/", name);
+    "health.state": Self::State { state, read, .. } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("health/state/", state);
 }
 
 /// A service instance with its node, its own checks and the node's checks.

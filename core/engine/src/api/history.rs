@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::kv::{Entries, Entry, Key};
-use super::{Error, Kind, Read, ReadOptions, Source};
+use super::{Error, Need, Object, Read, ReadOptions, describe};
 pub use crate::error::Problem;
 use crate::id::Index;
 use crate::time::Duration;
@@ -107,16 +107,35 @@ pub enum Request {
     },
 }
 
-/// Returns the [`Kind`] of a request. This is a macro so that it works with both shared and mutable references.
-macro_rules! kind_of {
-    ($request:expr) => {
-        match $request {
-            Self::Prefixes { read } | Self::Versions { read, .. } | Self::At { read, .. } | Self::Diff { read, .. } => {
-                Kind::Read(Source::Table, read)
-            }
-            Self::Enable { .. } | Self::Disable { .. } | Self::Rollback { .. } | Self::Purge { .. } => Kind::Write,
-        }
-    };
+describe! {
+    Request;
+    "history.prefixes": Self::Prefixes { read } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("history/prefixes", "");
+    "history.enable": Self::Enable { prefix, .. } =>
+        kind: Write, need: ConfigureHistory(prefix), objects: [Object::prefix(prefix)],
+        path: at("history/prefix/", prefix);
+    "history.disable": Self::Disable { prefix } =>
+        kind: Write, need: ConfigureHistory(prefix), objects: [Object::prefix(prefix)],
+        path: at("history/prefix/", prefix);
+    "history.versions": Self::Versions { scope, read, .. } =>
+        kind: Read(Table, read), need: scope.need_to_read(), objects: [scope.object()],
+        path: at("history/kv/", scope.name());
+    "history.at": Self::At { scope, read, .. } =>
+        kind: Read(Table, read), need: scope.need_to_read(), objects: [scope.object()],
+        path: at("history/kv/", scope.name());
+    "history.diff": Self::Diff { scope, read, .. } =>
+        kind: Read(Table, read), need: scope.need_to_read(), objects: [scope.object()],
+        path: at("history/diff/", scope.name());
+    // The outcome depends on every key in the scope. `check_rollback` also checks each key that changes.
+    "history.rollback": Self::Rollback { scope, to, .. } =>
+        kind: Write,
+        need: match scope { Scope::Key(key) => WriteKey(key), Scope::Prefix(prefix) => ReadKeysBelow(prefix) },
+        objects: [scope.object(), Object::owned("index", to.0.to_string())],
+        path: at("history/rollback/", scope.name());
+    "history.purge": Self::Purge { scope, delete, .. } =>
+        kind: Write,
+        need: match scope { Scope::Key(key) => WriteKey(key), Scope::Prefix(prefix) => WriteKeysBelow(prefix) },
+        objects: [Object { verb: delete.then_some("delete"), ..scope.object() }], path: at("history/kv/", scope.name());
 }
 
 impl Request {
@@ -143,8 +162,8 @@ impl Request {
     }
 
     /// Returns whether the request reads all keys with a prefix.
-    pub(crate) const fn reads_prefix(&self) -> bool {
-        matches!((self.kind(), self.scope()), (Kind::Read(..), Some(Scope::Prefix(_))))
+    pub(crate) fn reads_prefix(&self) -> bool {
+        self.is_read() && matches!(self.scope(), Some(Scope::Prefix(_)))
     }
 
     /// Validates the parts of the request that do not depend on the store. `key_bytes` is the maximum key length.
@@ -157,14 +176,6 @@ impl Request {
             }
             _ => Ok(()),
         }
-    }
-
-    pub(super) const fn kind(&self) -> Kind<&ReadOptions> {
-        kind_of!(self)
-    }
-
-    pub(super) const fn kind_mut(&mut self) -> Kind<&mut ReadOptions> {
-        kind_of!(self)
     }
 }
 
@@ -199,6 +210,20 @@ impl Scope {
         match self {
             Self::Key(name) => **name == *key,
             Self::Prefix(prefix) => key.starts_with(prefix),
+        }
+    }
+
+    fn need_to_read(&self) -> Need<'_> {
+        match self {
+            Self::Key(key) => Need::ReadKey(key),
+            Self::Prefix(prefix) => Need::ReadAnyKeyBelow(prefix),
+        }
+    }
+
+    fn object(&self) -> Object<'_> {
+        match self {
+            Self::Key(key) => Object::key(key),
+            Self::Prefix(prefix) => Object::prefix(prefix),
         }
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::describe;
+
 /// An operation on the keyrings of all agents. Any server can perform it. Keys are base64-encoded, as clients send
 /// them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +18,18 @@ pub enum Request {
     Use(String),
     /// Removes a key other than the primary key.
     Remove(String),
+}
+
+describe! {
+    Request;
+    "keyring.list": Self::List =>
+        kind: AnyServer, need: ReadKeyring, objects: [];
+    "keyring.install": Self::Install(_) =>
+        kind: KeyChange, need: WriteKeyring, objects: [];
+    "keyring.use": Self::Use(_) =>
+        kind: KeyChange, need: WriteKeyring, objects: [];
+    "keyring.remove": Self::Remove(_) =>
+        kind: KeyChange, need: WriteKeyring, objects: [];
 }
 
 impl std::fmt::Debug for Request {

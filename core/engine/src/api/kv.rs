@@ -6,7 +6,7 @@ use bytes::Bytes;
 pub use lictor_base::api::{MAX_TTL, MIN_TTL};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, LONG, LONG_BYTES, ReadOptions};
+use super::{Error, LONG, LONG_BYTES, ReadOptions, describe};
 use crate::duration;
 use crate::id::{Index, SessionId};
 use crate::time::Duration;
@@ -112,6 +112,35 @@ pub enum Request {
     },
 }
 
+describe! {
+    Request;
+    "kv.get": Self::Get { key, read } =>
+        kind: Read(Table, read), need: ReadKey(key), objects: [Object::key(key)], path: at("kv/", key);
+    "kv.get_with_ttl": Self::GetWithTtl { key, read } =>
+        kind: Read(Table, read), need: ReadKey(key), objects: [Object::key(key)], path: at("kv/", key);
+    "kv.list": Self::List { prefix, read } =>
+        kind: Read(Table, read), need: ListKeys(prefix), objects: [Object::prefix(prefix)], path: at("kv/", prefix);
+    "kv.keys": Self::Keys { prefix, read, .. } =>
+        kind: Read(Table, read), need: ListKeys(prefix), objects: [Object::prefix(prefix)], path: at("kv/", prefix);
+    "kv.page": Self::Page { page, read } =>
+        kind: Read(Table, read), need: ListKeys(&page.prefix), objects: [Object::prefix(&page.prefix)],
+        path: at("kv/", &page.prefix);
+    "kv.put": Self::Put { key, value, flags, mode } =>
+        kind: Write,
+        need: match mode {
+            PutMode::Acquire(session) if *flags == 0 && value.is_empty() => LockKey(key, session),
+            _ => WriteKey(key),
+        },
+        objects: [Object::key(key).with_verb(mode.name())], path: at("kv/", key);
+    "kv.put_with_ttl": Self::PutWithTtl(put) =>
+        kind: Write, need: WriteKey(&put.key), objects: [Object::key(&put.key).with_verb(put.mode.name())],
+        path: at("kv/", &put.key);
+    "kv.delete": Self::Delete { key, .. } =>
+        kind: Write, need: WriteKey(key), objects: [Object::key(key)], path: at("kv/", key);
+    "kv.delete_tree": Self::DeleteTree { prefix } =>
+        kind: Write, need: WriteKeysBelow(prefix), objects: [Object::prefix(prefix)], path: at("kv/", prefix);
+}
+
 /// The condition that a put must meet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PutMode {
@@ -125,6 +154,17 @@ pub enum PutMode {
     /// Releases the lock (`?release=`). This session must hold the lock. The field holds the session ID as the client
     /// sent it.
     Release(String),
+}
+
+impl PutMode {
+    const fn name(&self) -> &'static str {
+        match self {
+            Self::Set => "set",
+            Self::Cas(_) => "cas",
+            Self::Acquire(_) => "acquire",
+            Self::Release(_) => "release",
+        }
+    }
 }
 
 /// A write of a key with a TTL. The fields other than `ttl` are the same as in [`Request::Put`].

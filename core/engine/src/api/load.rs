@@ -122,19 +122,14 @@ pub(crate) fn endpoint_of(request: &Request) -> &'static str {
         Request::Changes(read) if read.selection.state.is_some() => "health/state",
         Request::Changes(read) if read.copies_key() => "kv (read)",
         Request::Changes(read) if read.selection.services.is_empty() => "kv (list)",
-        Request::Changes(_) | Request::Health(health::Request::Service { .. }) => "health/service",
-        Request::Health(health::Request::Node { .. }) => "health/node",
+        Request::Changes(_) => "health/service",
         Request::Health(health::Request::Checks { .. }) => "health/checks",
-        Request::Health(health::Request::State { .. }) => "health/state",
-        Request::Catalog(catalog::Request::Register(_) | catalog::Request::RegisterKeepingNode(_)) => {
-            "catalog/register"
-        }
-        Request::Catalog(catalog::Request::Deregister(_)) => "catalog/deregister",
-        Request::Catalog(catalog::Request::Datacenters) => "catalog/datacenters",
-        Request::Catalog(catalog::Request::Nodes { .. } | catalog::Request::At { .. }) => "catalog/nodes",
-        Request::Catalog(catalog::Request::Node { .. }) => "catalog/node",
-        Request::Catalog(catalog::Request::Services { .. }) => "catalog/services",
+        Request::Catalog(catalog::Request::Register(_)) => "catalog/register",
+        Request::Catalog(catalog::Request::At { .. }) => "catalog/nodes",
         Request::Catalog(catalog::Request::Service { .. }) => "catalog/service",
+        Request::Catalog(_) | Request::Health(_) => {
+            request.path().map_or_else(|| request.audit_name(), |path| path.route.trim_end_matches('/'))
+        }
         Request::Session(session::Request::Renew { .. }) => "session/renew",
         Request::Session(_) => either("session (read)", "session (write)"),
         Request::Prepared(prepared::Request::Execute { .. } | prepared::Request::Remote { .. }) => "query (execute)",

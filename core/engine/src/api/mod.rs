@@ -13,6 +13,7 @@ pub mod catalog;
 pub(crate) mod caveat;
 pub mod changes;
 pub mod coordinate;
+mod description;
 pub mod event;
 pub mod exec;
 pub mod filter;
@@ -20,10 +21,11 @@ mod footprint;
 pub mod health;
 pub mod history;
 pub mod keyring;
-mod kind;
 pub mod kv;
 pub mod load;
+mod need;
 pub(crate) mod node_page;
+mod object;
 pub mod operator;
 pub mod prepared;
 pub mod rate_limit;
@@ -42,8 +44,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use description::describe;
+pub(crate) use description::{Kind, Source};
 pub(crate) use footprint::footprint;
-pub(crate) use kind::{Kind, Source};
+pub(crate) use need::Need;
+pub use object::{Class, Object, Path};
 
 pub use self::service_update::ServiceUpdate;
 pub use crate::error::{Error, EventFilter};
@@ -88,8 +93,7 @@ impl From<Call> for Submission {
     }
 }
 
-/// A public operation, grouped by API area. Each new operation must be classified in `kind.rs`. The compiler enforces
-/// this.
+/// A public operation, grouped by API area. Each area describes its operations with `describe!`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
     /// An operation on the key-value store.

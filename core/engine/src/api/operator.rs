@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 pub use lictor_base::api::Writes;
 use serde::{Deserialize, Serialize};
 
-use super::ReadOptions;
+use super::{ReadOptions, describe};
 use crate::error::CommitFailure;
 use crate::id::{Index, PeerId, Term};
 use crate::time::Duration;
@@ -62,6 +62,32 @@ pub enum Request {
         /// The consistency mode. The read never blocks.
         read: ReadOptions,
     },
+}
+
+describe! {
+    Request;
+    "operator.raft_configuration": Self::RaftConfiguration { read } =>
+        kind: Read(Cluster, read), need: ReadOperator, objects: [], path: at("operator/raft/configuration", "");
+    "operator.remove_peer.address": Self::RemovePeer(Peer::Address(address)) =>
+        kind: Operate, need: WriteOperator, objects: named([("server", address)]);
+    "operator.remove_peer.id": Self::RemovePeer(Peer::Id(id)) =>
+        kind: Operate, need: WriteOperator, objects: named([("server", id)]);
+    "operator.add_peer": Self::AddPeer { .. } =>
+        kind: Operate, need: WriteOperator, objects: [];
+    "operator.transfer_leader": Self::TransferLeader { to } =>
+        kind: Operate, need: WriteOperator, objects: to.map(|id| Object::owned("server", id.0.to_string())),
+        path: at("operator/raft/transfer-leader", "");
+    "operator.autopilot_configuration": Self::AutopilotConfiguration { read } =>
+        kind: Read(Cluster, read), need: ReadOperator, objects: [], path: at("operator/autopilot/configuration", "");
+    "operator.set_autopilot_configuration": Self::SetAutopilotConfiguration { .. } =>
+        kind: Write, need: WriteOperator, objects: [];
+    "operator.autopilot_health": Self::AutopilotHealth =>
+        kind: Inspect, need: ReadOperator, objects: [], path: at("operator/autopilot/health", "");
+    "operator.usage": Self::Usage { read } =>
+        kind: Read(Cluster, read), need: ReadOperator, objects: [];
+    // The request has no endpoint. The web UI removes the events of blocked objects from the reply.
+    "operator.activity": Self::Activity { read, .. } =>
+        kind: Read(Cluster, read), need: Token, objects: [], path: at("", "");
 }
 
 /// An operator's reference to a server.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::catalog::Meta;
-use super::{ReadOptions, health};
+use super::{ReadOptions, describe, health};
 use crate::id::Index;
 
 /// The special value of [`Service::near`] that selects the node with the client's IP address.
@@ -42,6 +42,11 @@ impl Query {
     #[must_use]
     pub fn is_template(&self) -> bool {
         !self.template.kind.is_empty()
+    }
+
+    /// Returns the name that ACL rules are matched against, or `None` if the query is addressed only by its ID.
+    pub(crate) fn acl_name(&self) -> Option<&str> {
+        (!self.name.is_empty() || self.is_template()).then_some(&*self.name)
     }
 }
 
@@ -154,6 +159,28 @@ pub enum Request {
         /// The consistency mode.
         read: ReadOptions,
     },
+}
+
+describe! {
+    Request;
+    "prepared.create": Self::Create(query) =>
+        kind: Write, need: WriteQuery { name: query.acl_name(), id: None }, objects: named([("query", &query.name)]);
+    "prepared.update": Self::Update { id, query } =>
+        kind: Write, need: WriteQuery { name: query.acl_name(), id: Some(id) },
+        objects: [Object::capability("query", id)];
+    "prepared.delete": Self::Delete { id } =>
+        kind: Write, need: DeleteQuery(id), objects: [Object::capability("query", id)];
+    "prepared.get": Self::Get { id, read } =>
+        kind: Read(Table, read), need: Token, objects: [Object::capability("query", id)];
+    "prepared.list": Self::List { read } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("query", "");
+    // The query may specify its own token, so `view/queries.rs` authorizes the remaining requests.
+    "prepared.execute": Self::Execute { read, .. } =>
+        kind: Read(PreparedQuery, read), need: Nothing, objects: [];
+    "prepared.remote": Self::Remote { read, .. } =>
+        kind: Read(PreparedQuery, read), need: Nothing, objects: [];
+    "prepared.explain": Self::Explain { read, .. } =>
+        kind: Read(PreparedQuery, read), need: Nothing, objects: [];
 }
 
 /// The result of executing a prepared query.

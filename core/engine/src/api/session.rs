@@ -15,9 +15,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::ReadOptions;
 use super::health::SERF_CHECK_ID;
+use super::{ReadOptions, describe};
 use crate::id::{Index, PeerId, SessionId};
+use crate::rules::acl::{JOB_SESSION_TTL, NAMED_SESSION_PREFIX};
 use crate::time::Duration;
 
 /// The maximum lock delay. Longer delays are capped at this value.
@@ -156,6 +157,23 @@ pub struct CheckLists {
     pub service: Vec<String>,
 }
 
+impl NewSession {
+    /// Returns the node's name, which is empty until the receiving agent has filled in its own.
+    fn node_name(&self) -> &str {
+        self.node.as_deref().unwrap_or_default()
+    }
+
+    /// If the session is being created to run a named command, returns the command's name.
+    ///
+    /// An ACL `command` rule covers only sessions that have the `delete` behavior and at most a job's TTL, so any
+    /// other session yields `None`.
+    fn command(&self) -> Option<&str> {
+        let is_ephemeral = self.ttl.duration().is_some_and(|ttl| ttl <= JOB_SESSION_TTL)
+            && Behavior::named(&self.behavior) == Some(Behavior::Delete);
+        self.name.strip_prefix(NAMED_SESSION_PREFIX).filter(|_| is_ephemeral)
+    }
+}
+
 impl Default for NewSession {
     fn default() -> Self {
         Self {
@@ -204,4 +222,23 @@ pub enum Request {
         /// The consistency mode and blocking options.
         read: ReadOptions,
     },
+}
+
+describe! {
+    Request;
+    "session.create": Self::Create(session) =>
+        kind: Write, need: session.command().map_or_else(|| WriteSessions(session.node_name()), RunCommand),
+        objects: named([("node", session.node_name())]);
+    "session.destroy": Self::Destroy { id } =>
+        kind: Write, need: WriteSession(id), objects: [Object::capability("session", id)],
+        path: at("session/destroy/", id);
+    "session.renew": Self::Renew { id } =>
+        kind: Renewal, need: WriteSession(id), objects: [Object::capability("session", id)];
+    "session.info": Self::Info { id, read } =>
+        kind: Read(Table, read), need: Token, objects: [Object::capability("session", id)],
+        path: at("session/info/", id);
+    "session.node": Self::Node { node, read } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("session/node/", node);
+    "session.list": Self::List { read } =>
+        kind: Read(Table, read), need: Token, objects: [], path: at("session/list", "");
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::ReadOptions;
+use super::{ReadOptions, describe};
 use crate::id::{Index, Term};
 
 /// An operation on snapshots of the replicated state.
@@ -49,6 +49,18 @@ pub enum Request {
         /// The consistency mode of the download, which selects the server. The request never blocks.
         read: ReadOptions,
     },
+}
+
+describe! {
+    Request;
+    "snapshot.save": Self::Save { read } =>
+        kind: Read(Cluster, read), need: Manage, objects: [];
+    "snapshot.read": Self::Read { read, .. } =>
+        kind: Read(Cluster, read), need: Manage, objects: [];
+    "snapshot.cancel": Self::Cancel { read, .. } =>
+        kind: Read(Cluster, read), need: Manage, objects: [];
+    "snapshot.restore": Self::Restore { .. } =>
+        kind: Write, need: Manage, objects: [];
 }
 
 /// The mask that extracts the `generation` index from a conditional restore's ID. The index occupies the ID's lowest 62

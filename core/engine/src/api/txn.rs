@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{Check, Node, Service};
 use super::kv::{Entry, Key};
-use super::{ReadMeta, ReadOptions};
+use super::object::{Object, id_or_name};
+use super::{ReadMeta, ReadOptions, describe};
 use crate::id::Index;
 
 /// A transaction.
@@ -19,24 +20,19 @@ pub struct Request {
     pub read: ReadOptions,
 }
 
-impl Request {
-    /// Returns whether all operations are read-only.
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        is_read_only(&self.ops)
-    }
+describe! {
+    Request;
+    // The outcome lists the denied operations.
+    "txn": Self { ops, read } =>
+        kind: if ops.iter().all(Op::is_read_only) { Read(Table, read) } else { Write }, need: Token,
+        objects: ops.iter().map(Op::object), path: at("txn", "");
+}
 
+impl Request {
     /// Returns the prefixes of the `get-tree` operations.
     pub(crate) fn trees(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.ops.iter().filter_map(Op::on_key).filter(|op| op.verb == Verb::GetTree).map(|op| &op.key[..])
     }
-}
-
-pub(super) fn is_read_only(ops: &[Op]) -> bool {
-    ops.iter().all(|op| match op {
-        Op::Kv(op) => op.verb.is_read_only(),
-        Op::Catalog(op) => op.verb == CatalogVerb::Get,
-    })
 }
 
 /// An operation in a transaction.
@@ -55,6 +51,29 @@ impl Op {
         match self {
             Self::Kv(op) => Some(op),
             Self::Catalog(_) => None,
+        }
+    }
+
+    fn is_read_only(&self) -> bool {
+        match self {
+            Self::Kv(op) => op.verb.is_read_only(),
+            Self::Catalog(op) => op.verb == CatalogVerb::Get,
+        }
+    }
+
+    fn object(&self) -> Object<'_> {
+        let on_node = |kind, node: &str, name: &str| Object::owned(kind, format!("{node}/{name}"));
+        match self {
+            Self::Kv(KvOp { verb: verb @ (Verb::GetTree | Verb::DeleteTree), key, .. }) => {
+                Object::prefix(key).with_verb(verb.name())
+            }
+            Self::Kv(op) => Object::key(&op.key).with_verb(op.verb.name()),
+            Self::Catalog(op) => match &op.record {
+                Record::Node(node) => Object::new("node", id_or_name(&node.name, &node.id)),
+                Record::Service(it) => on_node("service", &it.node, id_or_name(&it.id, &it.name)),
+                Record::Check(it) => on_node("check", &it.node, id_or_name(&it.id, &it.name)),
+            }
+            .with_verb(op.verb.name()),
         }
     }
 }
@@ -147,6 +166,10 @@ impl Verb {
         known.map_or_else(|| Self::Unknown(name.to_owned()), |(_, verb)| verb)
     }
 
+    fn name(&self) -> &'static str {
+        Self::NAMES.into_iter().find(|(_, verb)| verb == self).map_or("unknown", |(name, _)| name)
+    }
+
     /// Returns whether the operation is read-only.
     #[must_use]
     pub const fn is_read_only(&self) -> bool {
@@ -185,17 +208,23 @@ pub enum CatalogVerb {
 }
 
 impl CatalogVerb {
+    const NAMES: [(&str, Self); 5] = [
+        ("get", Self::Get),
+        ("set", Self::Set),
+        ("cas", Self::Cas),
+        ("delete", Self::Delete),
+        ("delete-cas", Self::DeleteCas),
+    ];
+
     /// Parses a verb.
     #[must_use]
     pub fn named(name: &str) -> Self {
-        match name {
-            "get" => Self::Get,
-            "set" => Self::Set,
-            "cas" => Self::Cas,
-            "delete" => Self::Delete,
-            "delete-cas" => Self::DeleteCas,
-            _ => Self::Unknown(name.to_owned()),
-        }
+        let known = Self::NAMES.into_iter().find(|(known, _)| *known == name);
+        known.map_or_else(|| Self::Unknown(name.to_owned()), |(_, verb)| verb)
+    }
+
+    fn name(&self) -> &'static str {
+        Self::NAMES.into_iter().find(|(_, verb)| verb == self).map_or("unknown", |(name, _)| name)
     }
 }
 

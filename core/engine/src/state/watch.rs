@@ -41,9 +41,7 @@ impl Interest {
             StoreQuery::Kv(Request::List { prefix, .. } | Request::Keys { prefix, .. }) => {
                 Some(Self::Prefix(prefix.clone()))
             }
-            StoreQuery::Kv(
-                Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. },
-            ) => None,
+            StoreQuery::Kv(write) if !write.is_read() => None,
             query => Topic::of(query).map(Self::Topic),
         }
     }

@@ -6,9 +6,7 @@ use std::time::{Duration, SystemTime};
 use http::{Method, StatusCode};
 use lictor_core::api::audit::Attribution;
 use lictor_core::api::txn::OpError;
-use lictor_core::api::{
-    Call, Error, Reply, Request, Response, acl, agent, catalog, coordinate, exec, history, session,
-};
+use lictor_core::api::{Call, Class, Error, Reply, Request, Response, acl, agent, history, session};
 use lictor_core::config::Acl;
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
@@ -17,17 +15,17 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::accessors::{self, Accessors, Found, Lookup};
-use super::names::{snake_case, variants};
+use super::names::{error_name, snake_case};
 use super::objects::{self, Object};
 use super::redaction::Redaction;
 use crate::endpoints::agent::ready;
 use crate::form::ServerTask;
 use crate::job_start::Verdict;
 use crate::params::Params;
+use crate::path;
 use crate::response::Refusal;
 use crate::routes;
 use crate::translate::{self, Head};
-use crate::{cross_origin, path};
 
 /// The maximum number of objects in a record. It equals the default limit on the number of operations in a transaction.
 const MAX_OBJECTS: usize = 128;
@@ -37,19 +35,6 @@ const NAMES_BYTES: usize = 64 << 10;
 
 /// The maximum length of a datacenter's name in a record, in bytes.
 const DATACENTER_BYTES: usize = 512;
-
-/// Returns whether the audit log treats a request as a write. A request counts as a write unless it is known to be
-/// read-only.
-#[must_use]
-pub fn is_write(request: &Request) -> bool {
-    match request.unwrapped() {
-        Request::Acl(acl::Request::Hold(_) | acl::Request::Replication)
-        | Request::Catalog(catalog::Request::Datacenters)
-        | Request::Coordinate(coordinate::Request::Datacenters)
-        | Request::Exec(exec::Request::Collect { .. }) => false,
-        request => cross_origin::changes_state(request),
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -216,24 +201,22 @@ impl Entry {
     /// Records the call that the request was translated into.
     pub fn note_call(&mut self, call: &Call) {
         let request = call.request.unwrapped();
-        self.operation = match request {
-            // An update is a partial registration, and a search for the changes of a service should find both.
-            Request::Agent(agent::Request::UpdateService(_)) => "agent.register_service".to_owned(),
-            _ => variants(request),
-        };
+        request.audit_name().clone_into(&mut self.operation);
         self.datacenter.clone_from(&call.datacenter);
-        self.is_write = is_write(request);
+        self.is_write = !request.is_read();
         self.is_local = matches!(request, Request::Agent(_));
         self.is_heartbeat = matches!(
             request,
             Request::Session(session::Request::Renew { .. }) | Request::Agent(agent::Request::UpdateCheck { .. })
         );
-        let objects = objects::of_request(request);
+        let named = request.objects();
+        let objects: Vec<_> = named.iter().filter_map(Object::from_request).collect();
+        // Otherwise the record keeps the name from the URL.
         if !objects.is_empty() {
             self.objects = objects;
         }
-        if let Some(secret) = objects::legacy_token(request) {
-            self.note_token(secret);
+        for token in named.iter().filter(|object| object.class == Class::TokenSecret) {
+            self.note_token(&String::from_utf8_lossy(&token.name));
         }
     }
 
@@ -262,7 +245,7 @@ impl Entry {
             Verdict::Started => self.conclude(Outcome::Success),
             Verdict::Denied(error) => self.note_error(error),
             Verdict::Failed(cause) => {
-                self.error = cause.as_ref().map(variants);
+                self.error = cause.as_ref().map(error_name);
                 self.conclude(Outcome::Failed);
             }
             Verdict::Unknown => self.conclude(Outcome::Unknown),
@@ -327,7 +310,7 @@ impl Entry {
 
     fn note_error(&mut self, error: &Error) {
         // Record only the variant name, because the error message may quote the request.
-        self.error = Some(variants(if error.is_permission_denied() { &Error::PermissionDenied } else { error }));
+        self.error = Some(error_name(if error.is_permission_denied() { &Error::PermissionDenied } else { error }));
         let is_in_doubt = matches!(
             error,
             Error::LeadershipLost

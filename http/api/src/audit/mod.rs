@@ -8,8 +8,8 @@
 //! The accessor in a record comes from the authorization decision, which the driver passes to
 //! [`Entry::note_attribution`]. The lookups are the fallback for a request whose decision does not reach this agent.
 //!
-//! A record is built from an allowlist, and never contains a body, a query string or an error message. A new kind of
-//! request is therefore recorded without changes to this module, and cannot leak a value.
+//! A record is built from an allowlist, and never contains a body, a query string or an error message. The operation
+//! and the objects come from the request's description in the engine, so a new request needs no change to this module.
 
 mod accessors;
 mod backlog;
@@ -22,4 +22,4 @@ mod tests;
 
 pub use accessors::Accessors;
 pub use backlog::{Backlog, Health, REFUSED};
-pub use entry::{Entry, is_write};
+pub use entry::Entry;

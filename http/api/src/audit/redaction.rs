@@ -6,7 +6,7 @@ use lictor_core::log_text::{credentials, truncate};
 use uuid::Uuid;
 
 /// The placeholder that replaces a secret.
-pub(super) const MASK: &str = "***";
+const MASK: &str = "***";
 
 /// The length of a UUID in text form. Of a UUID that may be a secret, only the first `UUID_PREFIX` bytes are recorded.
 const UUID_BYTES: usize = 36;

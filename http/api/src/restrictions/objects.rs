@@ -1,14 +1,9 @@
-//! Maps a request to the paths of the objects that it reaches. The API, change streams, remote execution and the web UI
-//! all apply `http_config.block_endpoints` through this mapping.
+//! Applies `http_config.block_endpoints` to the path and the objects in a request's description. The API, change
+//! streams, remote execution and the web UI all use these checks.
 
-use lictor_core::api::acl::{Change, Query};
 use lictor_core::api::activity::{Event, Subject};
 use lictor_core::api::changes::Selection;
-use lictor_core::api::history::Scope;
-use lictor_core::api::txn::{KvOp, Op, Verb};
-use lictor_core::api::{
-    Request, acl, agent, catalog, event, exec, health, history, kv, operator, prepared, session, status,
-};
+use lictor_core::api::{Class, Request, agent, event, exec, history};
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::{CommandSpec, EVENT, JobPath, named_event, named_prefix};
 use lictor_core::id::SessionId;
@@ -22,26 +17,18 @@ impl Restrictions {
     /// blocked, so that a new feature cannot bypass the setting.
     #[must_use]
     pub fn blocks_request(&self, request: &Request) -> bool {
-        match request {
-            _ if self.blocked.is_empty() => false,
-            Request::Kv(request) => self.blocks_kv(request),
+        if self.blocked.is_empty() {
+            return false;
+        }
+        let blocks_endpoint = match request {
             // The UI's clock sends an empty transaction, which reads only the index.
             Request::Txn(txn) if txn.ops.is_empty() => self.blocks_name("", b""),
-            Request::Txn(txn) => {
-                let blocks = |op: &KvOp| self.blocks_operation(op);
-                self.blocks_name("txn", b"") || txn.ops.iter().any(|op| op.on_key().is_none_or(blocks))
-            }
-            Request::History(request) => self.blocks_history(request),
-            Request::Changes(stream) => self.blocks_selection(&stream.selection),
-            Request::Exec(
-                exec::Request::Open { prefix, session }
-                | exec::Request::Collect { prefix, session, .. }
-                | exec::Request::Close { prefix, session },
-            ) => self.blocks_folder(JobPath::new(prefix, *session).root().as_bytes()),
-            Request::Event(event::Request::Fire(event)) => self.blocks_firing(&event.name),
-            Request::Acl(request) => acl_path(request).is_none_or(|path| self.blocks_name("acl/", path.as_bytes())),
-            _ => endpoint(request).is_none_or(|(route, name)| self.blocks_name(route, name)),
-        }
+            Request::Txn(txn) if txn.ops.iter().any(|op| op.on_key().is_none()) => true,
+            // These requests are judged by their objects alone.
+            Request::Changes(_) | Request::Exec(_) => false,
+            _ => request.path().is_none_or(|path| self.blocks_name(path.route, &path.name)),
+        };
+        blocks_endpoint || self.blocks_objects(request)
     }
 
     /// Returns whether the path of a key is blocked.
@@ -90,45 +77,34 @@ impl Restrictions {
     /// Checks a parsed API request whose URL is not blocked. No request may reach a blocked key. Consul's requests for
     /// other objects are judged by their URL alone, as in Consul.
     pub(crate) fn check_objects(&self, request: &Request) -> Result<(), Refusal> {
-        refuse_if(match request {
-            Request::Agent(agent::Request::UpdateService(_)) => self.blocks_name("agent/service/register", b""),
-            Request::Txn(txn) => txn.ops.iter().filter_map(Op::on_key).any(|op| self.blocks_operation(op)),
-            Request::Kv(_)
-            | Request::History(_)
-            | Request::Changes(_)
-            | Request::Exec(_)
-            | Request::Event(event::Request::Fire(_)) => self.blocks_request(request),
-            _ => false,
-        })
+        refuse_if(!self.blocked.is_empty() && self.blocks_objects(request))
     }
 
-    fn blocks_operation(&self, op: &KvOp) -> bool {
-        self.blocks_range("kv/", &op.key, matches!(op.verb, Verb::GetTree | Verb::DeleteTree))
-    }
-
-    fn blocks_kv(&self, request: &kv::Request) -> bool {
-        use kv::Request::{Delete, DeleteTree, Get, GetWithTtl, Keys, List, Page, Put, PutWithTtl};
+    /// Returns whether a request reaches a blocked object in another way than through that object's URL.
+    fn blocks_objects(&self, request: &Request) -> bool {
         match request {
-            Get { key, .. } | GetWithTtl { key, .. } | Put { key, .. } | Delete { key, .. } => self.blocks_key(key),
-            PutWithTtl(put) => self.blocks_key(&put.key),
-            List { prefix, .. } | Keys { prefix, .. } | DeleteTree { prefix } => self.blocks_folder(prefix),
-            Page { page, .. } => self.blocks_folder(&page.prefix),
+            Request::Agent(agent::Request::UpdateService(_)) => self.blocks_name("agent/service/register", b""),
+            Request::Changes(stream) => self.blocks_selection(&stream.selection),
+            Request::Exec(job) => self.blocks_folder(JobPath::new(job.prefix(), job.session()).root().as_bytes()),
+            Request::Event(event::Request::Fire(event)) => self.blocks_firing(&event.name),
+            Request::History(history) if matches!(**history, history::Request::Prefixes { .. }) => {
+                self.blocks_name("history/prefixes", b"") || self.blocks_key(b"")
+            }
+            Request::History(_) => {
+                let own = request.path().map(|path| path.route);
+                own.into_iter().chain(["kv/", "history/kv/"]).any(|route| self.blocks_keys(route, request))
+            }
+            _ => self.blocks_keys("kv/", request),
         }
     }
 
-    /// Checks the request's own route, the keys, and the versions of the keys.
-    fn blocks_history(&self, request: &history::Request) -> bool {
-        let route = match request {
-            history::Request::Prefixes { .. } => {
-                return self.blocks_name("history/prefixes", b"") || self.blocks_key(b"");
-            }
-            history::Request::Enable { .. } | history::Request::Disable { .. } => "history/prefix/",
-            history::Request::Diff { .. } => "history/diff/",
-            history::Request::Rollback { .. } => "history/rollback/",
-            _ => "history/kv/",
-        };
-        let is_prefix = !matches!(request.scope(), Some(Scope::Key(_)));
-        [route, "kv/", "history/kv/"].iter().any(|route| self.blocks_range(route, request.name(), is_prefix))
+    /// Returns whether any key that a request reaches is blocked below `route`.
+    fn blocks_keys(&self, route: &str, request: &Request) -> bool {
+        request.objects().iter().any(|object| match object.class {
+            Class::Key => self.blocks_name(route, &object.name),
+            Class::Prefix => self.blocks_range(route, &object.name, true),
+            Class::Plain | Class::Capability | Class::Address | Class::TokenSecret => false,
+        })
     }
 
     fn blocks_selection(&self, selection: &Selection) -> bool {
@@ -158,67 +134,4 @@ impl Restrictions {
 
 pub(super) fn refuse_if(is_blocked: bool) -> Result<(), Refusal> {
     if is_blocked { Err(Refusal::new(http::StatusCode::FORBIDDEN, BLOCKED)) } else { Ok(()) }
-}
-
-/// Returns the path under `/v1/acl/` that corresponds to `request`, or `None` if the UI does not make such requests.
-fn acl_path(request: &acl::Request) -> Option<String> {
-    let (route, id) = match request {
-        acl::Request::Query { query, .. } => match query {
-            Query::Own(_) => ("token/self", Uuid::nil()),
-            Query::Tokens { .. } => ("tokens", Uuid::nil()),
-            Query::Policies => ("policies", Uuid::nil()),
-            Query::Roles { .. } => ("roles", Uuid::nil()),
-            Query::Token(id) => ("token", *id),
-            Query::Policy(link) => ("policy", link.id),
-            Query::Role(link) => ("role", link.id),
-            _ => return None,
-        },
-        acl::Request::Change(change) => match &**change {
-            Change::CreateToken(token) | Change::UpdateToken(token) => ("token", token.accessor),
-            Change::SetPolicy(policy) => ("policy", policy.id),
-            Change::SetRole(role) => ("role", role.id),
-            Change::DeleteToken(id) => ("token", *id),
-            Change::DeletePolicy(id) => ("policy", *id),
-            Change::DeleteRole(id) => ("role", *id),
-            Change::Bootstrap { .. } | Change::CloneToken { .. } => return None,
-        },
-        _ => return None,
-    };
-    Some(if id.is_nil() { route.to_owned() } else { format!("{route}/{id}") })
-}
-
-/// Returns the API route that corresponds to `request`, and the object name at the end of its path. Returns `None` if
-/// the UI does not make such requests.
-fn endpoint(request: &Request) -> Option<(&'static str, &[u8])> {
-    let (route, name): (_, &str) = match request {
-        // The caller filters the reply with `blocks_activity`.
-        Request::Operator(operator::Request::Activity { .. }) => ("", ""),
-        Request::Catalog(catalog::Request::Services { .. }) => ("catalog/services", ""),
-        Request::Catalog(catalog::Request::Nodes { .. }) => ("catalog/nodes", ""),
-        Request::Catalog(catalog::Request::Node { name, .. }) => ("catalog/node/", name),
-        Request::Catalog(catalog::Request::Datacenters) => ("catalog/datacenters", ""),
-        Request::Health(health::Request::Service { name, .. }) => ("health/service/", name),
-        Request::Health(health::Request::Node { name, .. }) => ("health/node/", name),
-        Request::Health(health::Request::State { state, .. }) => ("health/state/", state),
-        Request::Prepared(prepared::Request::List { .. }) => ("query", ""),
-        Request::Session(session::Request::List { .. }) => ("session/list", ""),
-        Request::Session(session::Request::Node { node, .. }) => ("session/node/", node),
-        Request::Session(session::Request::Info { id, .. }) => ("session/info/", id),
-        Request::Session(session::Request::Destroy { id }) => ("session/destroy/", id),
-        Request::Agent(agent::Request::Members { .. }) => ("agent/members", ""),
-        Request::Agent(agent::Request::ForceLeave { node, .. }) => ("agent/force-leave/", node),
-        Request::Agent(agent::Request::NodeMaintenance { .. }) => ("agent/maintenance", ""),
-        Request::Agent(agent::Request::ServiceMaintenance { id, .. }) => ("agent/service/maintenance/", id),
-        Request::Agent(agent::Request::DeregisterService { id }) => ("agent/service/deregister/", id),
-        Request::Catalog(catalog::Request::RegisterKeepingNode(_)) => ("catalog/register", ""),
-        Request::Catalog(catalog::Request::Deregister(_)) => ("catalog/deregister", ""),
-        Request::Operator(operator::Request::TransferLeader { .. }) => ("operator/raft/transfer-leader", ""),
-        Request::Status(status::Request::Leader) => ("status/leader", ""),
-        Request::Status(status::Request::Peers) => ("status/peers", ""),
-        Request::Operator(operator::Request::RaftConfiguration { .. }) => ("operator/raft/configuration", ""),
-        Request::Operator(operator::Request::AutopilotHealth) => ("operator/autopilot/health", ""),
-        Request::Operator(operator::Request::AutopilotConfiguration { .. }) => ("operator/autopilot/configuration", ""),
-        _ => return None,
-    };
-    Some((route, name.as_bytes()))
 }

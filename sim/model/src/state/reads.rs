@@ -163,7 +163,7 @@ impl State {
                 let all = self.catalog.coordinates.values().map(|it| (**it).clone()).collect();
                 Some(self.of_topic(&CatalogTopic::Coordinates, Response::NodeCoordinates(Read::new(all))))
             }
-            Request::Txn(request) if request.is_read_only() => {
+            Request::Txn(request) if request.is_read() => {
                 let outcome = match crate::txn::translate(&request.ops) {
                     Ok(ops) => self.clone().transact(&ops),
                     Err(faults) => txn::Outcome { faults, ..txn::Outcome::default() },

@@ -281,6 +281,8 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
     let what = "the request succeeded";
     let write = |resource, name: &str| Some(Need::write(what, resource, name));
     let read = |resource, name: &str| Some(Need::read(what, resource, name));
+    // A write without a rule of its own is held to the highest permission.
+    let unlisted = |is_read: bool| if is_read { None } else { write("acl", "") };
     match request {
         Request::Agent(request) => match request {
             agent::Request::Join { .. } | agent::Request::Leave | agent::Request::SetToken { .. } => {
@@ -292,13 +294,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
             | agent::Request::Redefine(_)
             | agent::Request::SetLogLevel(_)
             | agent::Request::Reconfigure(_) => write("acl", ""),
-            agent::Request::AgentInfo
-            | agent::Request::Members { .. }
-            | agent::Request::Services
-            | agent::Request::Checks
-            | agent::Request::Service { .. }
-            | agent::Request::ServicesNamed(_)
-            | agent::Request::RegisterService(_)
+            agent::Request::RegisterService(_)
             | agent::Request::ReplaceService(_)
             | agent::Request::UpdateService(_)
             | agent::Request::DeregisterService { .. }
@@ -307,6 +303,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
             | agent::Request::UpdateCheck { .. }
             | agent::Request::ServiceMaintenance { .. }
             | agent::Request::NodeMaintenance { .. } => None,
+            other => unlisted(other.is_read()),
         },
         Request::Acl(request) => match request {
             acl::Request::Permit(_) if *response != Response::Done(true) => None,
@@ -329,12 +326,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
             | acl::Request::Clone { .. }
             | acl::Request::Destroy { .. }
             | acl::Request::Change(_) => write("acl", ""),
-            acl::Request::Info { .. }
-            | acl::Request::Changes { .. }
-            | acl::Request::Resolve { .. }
-            | acl::Request::List { .. }
-            | acl::Request::Query { .. }
-            | acl::Request::Replication => None,
+            other => unlisted(other.is_read()),
         },
         Request::Operator(
             operator::Request::RemovePeer(_)

@@ -275,7 +275,7 @@ impl Request {
         if let Some(lock) = ops().find(|op| op.verb == Verb::Lock) {
             (self.kind, self.key, self.session) =
                 (Kind::Acquire, Some(lock.key.clone()), SessionId::parse(&lock.session));
-        } else if txn.is_read_only() {
+        } else if txn.is_read() {
             self.kind = Kind::Read;
         }
     }

@@ -143,9 +143,9 @@ pub(super) fn encode(rng: &mut Rng, call: &Call, datacenter: &str) -> Option<Dra
         }
         Request::Kv(request) => kv(rng, request),
         Request::Catalog(request) => catalog(request)?,
-        Request::Health(request) => health(request),
+        Request::Health(request) => health(request)?,
         Request::Session(session::Request::Create(new)) if new.check_lists.is_some() => return None,
-        Request::Session(request) => session(request),
+        Request::Session(request) => session(request)?,
         Request::Prepared(request) => prepared(request)?,
         Request::Acl(request) => acl(request)?,
         Request::Txn(txn) => Draft::new("PUT", "txn", "").json(&txn.ops.iter().map(operation).collect::<Option<_>>()?),
@@ -161,6 +161,12 @@ pub(super) fn encode(rng: &mut Rng, call: &Call, datacenter: &str) -> Option<Dra
     }
     let datacenter = call.datacenter.as_deref().or(rng.one_in(4).then_some(datacenter));
     Some(draft.params("dc", datacenter).flag("pretty", rng.one_in(8)).token(rng, call.token.as_deref()))
+}
+
+/// Encodes a request without parameters or a body, by the path in its description.
+fn described(request: &Request) -> Option<Draft> {
+    let path = request.path()?;
+    Some(Draft::new(if request.is_read() { "GET" } else { "PUT" }, path.route, path.name))
 }
 
 fn kv(rng: &mut Rng, request: &kv::Request) -> Draft {
@@ -234,19 +240,19 @@ fn is_plain(check: &Check) -> bool {
     check.definition.is_none() && check.kind.is_empty()
 }
 
-fn health(request: &health::Request) -> Draft {
-    match request {
-        health::Request::Node { name, .. } => Draft::new("GET", "health/node/", name),
+fn health(request: &health::Request) -> Option<Draft> {
+    Some(match request {
         health::Request::Checks { service, filter, .. } => Draft::new("GET", "health/checks/", service).filter(filter),
         health::Request::State { state, filter, .. } => Draft::new("GET", "health/state/", state).filter(filter),
         health::Request::Service { name, tag, passing, filter, .. } => {
             Draft::new("GET", "health/service/", name).params("tag", tag).flag("passing", *passing).filter(filter)
         }
-    }
+        _ => return described(&request.clone().into()),
+    })
 }
 
-fn session(request: &session::Request) -> Draft {
-    match request {
+fn session(request: &session::Request) -> Option<Draft> {
+    Some(match request {
         session::Request::Create(new) => Draft::new("PUT", "session/create", "").json(&json!({
             "Name": new.name,
             "Node": new.node,
@@ -255,12 +261,9 @@ fn session(request: &session::Request) -> Draft {
             "Behavior": new.behavior,
             "TTL": new.ttl.text,
         })),
-        session::Request::Destroy { id } => Draft::new("PUT", "session/destroy/", id),
         session::Request::Renew { id } => Draft::new("PUT", "session/renew/", id),
-        session::Request::Info { id, .. } => Draft::new("GET", "session/info/", id),
-        session::Request::Node { node, .. } => Draft::new("GET", "session/node/", node),
-        session::Request::List { .. } => Draft::new("GET", "session/list", ""),
-    }
+        _ => return described(&request.clone().into()),
+    })
 }
 
 fn prepared(request: &prepared::Request) -> Option<Draft> {

@@ -8,8 +8,8 @@ use std::fmt::{self, Display, Write as _};
 use lictor_core::api::kv::PutMode;
 use lictor_core::api::txn::{CatalogOp, KvOp, Op, Record};
 use lictor_core::api::{
-    Call, Consistency, Request, ServiceUpdate, acl, agent, catalog, coordinate, event, exec, health, keyring, kv,
-    operator, prepared, session, snapshot, status,
+    Call, Consistency, ReadOptions, Request, ServiceUpdate, acl, agent, catalog, coordinate, event, exec, health,
+    keyring, kv, operator, prepared, session, snapshot,
 };
 use lictor_core::duration;
 use lictor_core::exec::coordinator::{Canary, Options};
@@ -167,6 +167,14 @@ fn internal(name: &str) -> Line {
     Line { start: format!("internal {name}"), params: Vec::new(), body: None }
 }
 
+/// Returns the line that a request's description implies. It has no parameters and no body.
+fn described(request: impl Into<Request>) -> Line {
+    let request = request.into();
+    let method = if request.is_read() { "GET" } else { "PUT" };
+    let Some(path) = request.path() else { return internal(&request.audit_name().replace('.', "/").replace('_', "-")) };
+    Line::new(method, path.route, path.name)
+}
+
 fn line(request: &Request) -> Line {
     let line = match request {
         Request::Cached(cached) => return line(&cached.request).flag("cached", true),
@@ -191,8 +199,7 @@ fn line(request: &Request) -> Line {
         Request::Operator(request) => operator(request),
         Request::Prepared(request) => prepared(request),
         Request::Acl(request) => acl(request),
-        Request::Status(status::Request::Leader) => get("status/leader", ""),
-        Request::Status(status::Request::Peers) => get("status/peers", ""),
+        Request::Status(request) => described(*request),
         Request::Coordinate(coordinate::Request::Datacenters) => get("coordinate/datacenters", ""),
         Request::Coordinate(coordinate::Request::Nodes { .. }) => get("coordinate/nodes", ""),
         Request::Coordinate(coordinate::Request::Update(update)) => {
@@ -212,7 +219,6 @@ fn line(request: &Request) -> Line {
 
 fn keys(request: &kv::Request) -> Line {
     match request {
-        kv::Request::Get { key, .. } => get("kv/", key),
         kv::Request::List { prefix, .. } => get("kv/", prefix).flag("recurse", true),
         kv::Request::Keys { prefix, separator, .. } => {
             get("kv/", prefix).flag("keys", true).params("separator", [String::from_utf8_lossy(separator)])
@@ -239,6 +245,7 @@ fn keys(request: &kv::Request) -> Line {
             .params("limit", [page.limit]),
         kv::Request::Delete { key, cas } => delete("kv/", key).params("cas", cas),
         kv::Request::DeleteTree { prefix } => delete("kv/", prefix).flag("recurse", true),
+        _ => described(request.clone()),
     }
 }
 
@@ -284,18 +291,13 @@ fn sessions(request: &session::Request) -> Line {
         session::Request::Create(new) => {
             put("session/create", "").json(&extended(record(new), json!({ "TTL": new.ttl.text })))
         }
-        session::Request::Destroy { id } => put("session/destroy/", id),
         session::Request::Renew { id } => put("session/renew/", id),
-        session::Request::Info { id, .. } => get("session/info/", id),
-        session::Request::Node { node, .. } => get("session/node/", node),
-        session::Request::List { .. } => get("session/list", ""),
+        _ => described(request.clone()),
     }
 }
 
 fn catalog(request: &catalog::Request) -> Line {
-    use catalog::Request::{
-        At, Datacenters, Deregister, Node, Nodes, Register, RegisterKeepingNode, Service, Services,
-    };
+    use catalog::Request::{At, Deregister, Nodes, Register, RegisterKeepingNode, Service, Services};
 
     match request {
         Register(what) | RegisterKeepingNode(what) => put("catalog/register", "").json(&extended(
@@ -309,23 +311,22 @@ fn catalog(request: &catalog::Request) -> Line {
             }),
         )),
         Deregister(what) => put("catalog/deregister", "").json(&record(what)),
-        Datacenters => get("catalog/datacenters", ""),
         Nodes { filter, .. } => get("catalog/nodes", "").filter(filter),
         Services { node_meta, .. } => get("catalog/services", "").node_meta(node_meta),
         Service { name, tag, filter, .. } => get("catalog/service/", name).params("tag", tag).filter(filter),
-        Node { name, .. } => get("catalog/node/", name),
         At { address, .. } => internal("catalog/lookup").params("address", [address]),
+        _ => described(request.clone()),
     }
 }
 
 fn health(request: &health::Request) -> Line {
     match request {
-        health::Request::Node { name, .. } => get("health/node/", name),
         health::Request::Checks { service, filter, .. } => get("health/checks/", service).filter(filter),
         health::Request::State { state, filter, .. } => get("health/state/", state).filter(filter),
         health::Request::Service { name, tag, passing, filter, .. } => {
             get("health/service/", name).params("tag", tag).flag("passing", *passing).filter(filter)
         }
+        _ => described(request.clone()),
     }
 }
 
@@ -346,7 +347,6 @@ fn agent(request: &agent::Request) -> Line {
             .flag("replace-existing-checks", matches!(request, Agent::ReplaceService(_)))
             .json(&service_definition(service)),
         Agent::UpdateService(update) => service_update(update),
-        Agent::DeregisterService { id } => put("agent/service/deregister/", id),
         Agent::RegisterCheck(check) => put("agent/check/register", "").json(&check_definition(check)),
         Agent::DeregisterCheck { id } => put("agent/check/deregister/", id),
         Agent::UpdateCheck { id, status, output } => {
@@ -366,13 +366,13 @@ fn agent(request: &agent::Request) -> Line {
         Agent::Service { id, known, wait } => get("agent/service/", id).params("hash", [known]).time("wait", *wait),
         Agent::ServicesNamed(name) => get("agent/health/service/name/", name),
         Agent::AuthorizeCertificate(node) => internal("agent/certificate").params("node", [node]),
-        Agent::StepDown => internal("agent/step-down"),
         Agent::SetLogLevel(level) => internal("agent/reload").params("log-level", [level]),
         Agent::Reconfigure(settings) => internal("agent/reload").json(&record(settings)),
         Agent::Redefine(definitions) => internal("agent/reload").json(&json!({
             "Services": definitions.services.iter().map(service_definition).collect::<Value>(),
             "Checks": definitions.checks.iter().map(check_definition).collect::<Value>(),
         })),
+        _ => described(request.clone()),
     }
 }
 
@@ -400,20 +400,18 @@ fn operator(request: &operator::Request) -> Line {
     use operator::Request as Operator;
 
     match request {
-        Operator::RaftConfiguration { .. } => get("operator/raft/configuration", ""),
         Operator::RemovePeer(operator::Peer::Id(id)) => delete("operator/raft/peer", "").params("id", [id]),
         Operator::RemovePeer(operator::Peer::Address(address)) => {
             delete("operator/raft/peer", "").params("address", [address])
         }
         Operator::AddPeer { id, address } => internal("raft/add-peer").params("id", [id]).params("address", [address]),
         Operator::TransferLeader { to } => Line::new("POST", "operator/raft/transfer-leader", "").params("id", to),
-        Operator::AutopilotConfiguration { .. } => get("operator/autopilot/configuration", ""),
         Operator::SetAutopilotConfiguration { settings, cas } => {
             put("operator/autopilot/configuration", "").params("cas", cas).json(&record(settings))
         }
-        Operator::AutopilotHealth => get("operator/autopilot/health", ""),
         Operator::Activity { .. } => internal("operator/activity"),
         Operator::Usage { .. } => get("operator/usage", ""),
+        _ => described(request.clone()),
     }
 }
 
@@ -423,7 +421,6 @@ fn prepared(request: &prepared::Request) -> Line {
         prepared::Request::Update { id, query } => put("query/", id).json(&record(query)),
         prepared::Request::Delete { id } => delete("query/", id),
         prepared::Request::Get { id, .. } => get("query/", id),
-        prepared::Request::List { .. } => get("query", ""),
         prepared::Request::Execute { name, limit, near, .. } => {
             get("query/", format!("{name}/execute")).number("limit", *limit as u64).params("near", near)
         }
@@ -431,6 +428,7 @@ fn prepared(request: &prepared::Request) -> Line {
         prepared::Request::Remote { query, limit, .. } => {
             internal("query/failover").number("limit", *limit as u64).json(&record(query))
         }
+        _ => described(request.clone()),
     }
 }
 
@@ -511,11 +509,9 @@ fn auth_change(change: &acl::AuthChange) -> Line {
 fn acl_query(query: &acl::Query) -> Line {
     let link = |link: &acl::Link| if link.id.is_nil() { format!("name/{}", link.name) } else { link.id.to_string() };
     match query {
-        acl::Query::Own(_) => get("acl/token/self", ""),
         acl::Query::Token(id) => get("acl/token/", id.to_string()),
         acl::Query::Tokens { policy, role } => get("acl/tokens", "").params("policy", policy).params("role", role),
         acl::Query::Policy(policy) => get("acl/policy/", link(policy)),
-        acl::Query::Policies => get("acl/policies", ""),
         acl::Query::Role(role) => get("acl/role/", link(role)),
         acl::Query::Roles { policy } => get("acl/roles", "").params("policy", policy),
         acl::Query::AuthMethod(name) => get("acl/auth-method/", name),
@@ -525,6 +521,7 @@ fn acl_query(query: &acl::Query) -> Line {
         acl::Query::MethodTokens { method, policy, role } => {
             get("acl/tokens", "").params("authmethod", [method]).params("policy", policy).params("role", role)
         }
+        _ => described(acl::Request::Query { query: query.clone(), read: ReadOptions::default() }),
     }
 }
 
@@ -596,7 +593,7 @@ fn snapshot(request: &snapshot::Request) -> Line {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use lictor_core::api::{ReadOptions, cached, txn};
+    use lictor_core::api::{cached, txn};
     use lictor_core::id::Index;
 
     use super::*;

@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use lictor_core::api::kv::{self, PutMode, Request};
-use lictor_core::api::{Consistency, Error, Response};
+use lictor_core::api::{self, Class, Consistency, Error, Response};
 use lictor_core::id::Index;
 use lictor_core::time::{Duration, Instant};
 
@@ -76,12 +76,13 @@ pub(crate) fn blocks(request: &Request) -> Option<Duration> {
 pub(crate) fn concerns(request: &Request, key: &[u8]) -> bool {
     match request {
         Request::Get { key: own, .. } | Request::Put { key: own, .. } | Request::Delete { key: own, .. } => own == key,
-        Request::PutWithTtl(put) => put.key == key,
-        Request::GetWithTtl { key: own, .. } => own == key,
-        Request::Page { page, .. } => key.starts_with(&page.prefix),
         Request::List { prefix, .. } | Request::Keys { prefix, .. } | Request::DeleteTree { prefix } => {
             key.starts_with(prefix)
         }
+        _ => api::Request::from(request.clone()).objects().iter().any(|object| match object.class {
+            Class::Prefix => key.starts_with(&object.name),
+            _ => *object.name == *key,
+        }),
     }
 }
 
@@ -90,7 +91,10 @@ pub(crate) fn read_options(request: &Request) -> Option<&lictor_core::api::ReadO
     match request {
         Request::Get { read, .. } | Request::List { read, .. } | Request::Keys { read, .. } => Some(read),
         Request::GetWithTtl { read, .. } | Request::Page { read, .. } => Some(read),
-        Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. } => None,
+        write => {
+            debug_assert!(!write.is_read(), "a read has options");
+            None
+        }
     }
 }
 

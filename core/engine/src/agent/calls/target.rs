@@ -21,10 +21,10 @@ impl Target {
         match request.kind() {
             Kind::Fire if !config.server && config.acl.is_on() => Self::AnyServer,
             Kind::Datacenters if !config.server => Self::AnyServer,
-            Kind::Local | Kind::Fire | Kind::Datacenters => Self::Here,
+            Kind::LocalRead | Kind::LocalWrite | Kind::Fire | Kind::Datacenters => Self::Here,
             Kind::AnyServer | Kind::KeyChange => Self::AnyServer,
             Kind::Read(_, read) if read.consistency == Consistency::Stale => Self::AnyServer,
-            Kind::Read(..) | Kind::Renewal | Kind::Write | Kind::Operate => Self::Leader,
+            Kind::Read(..) | Kind::Renewal | Kind::Write | Kind::Operate | Kind::Inspect => Self::Leader,
         }
     }
 }

@@ -280,7 +280,7 @@ impl Agent {
         }
 
         let kind = call.request.kind();
-        let is_write = matches!(kind, Kind::Write | Kind::Operate);
+        let is_write = matches!(kind, Kind::Write | Kind::Operate | Kind::Inspect);
         let (needed, deadline) = match kind {
             // Until the first entry of its term is applied, a leader may not know that a token was deleted, or that a
             // write was cancelled.
@@ -432,7 +432,7 @@ impl Agent {
             Kind::Read(_, read) => read.consistency,
             // Without access control, a write does not need confirmed leadership, because the log decides whether the
             // write takes effect.
-            Kind::Write | Kind::Operate if !self.cx.config.acl.is_on() => Consistency::Stale,
+            Kind::Write | Kind::Operate | Kind::Inspect if !self.cx.config.acl.is_on() => Consistency::Stale,
             // A session renewal writes nothing, but a server that is no longer the leader must not confirm it.
             _ => Consistency::Default,
         };

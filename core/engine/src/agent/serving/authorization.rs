@@ -4,7 +4,7 @@
 use crate::agent::Agent;
 use crate::agent::calls::{Caller, OpenCall, Stage, tokens};
 use crate::agent::services::events;
-use crate::api::{Call, Error, Reply, Request, Response, acl, event};
+use crate::api::{Call, Error, Need, Reply, Request, Response, acl, event};
 use crate::config::Config;
 use crate::id::Ticket;
 use crate::rules::acl::Authority;
@@ -39,10 +39,10 @@ impl Agent {
         if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) {
             return Some(from_store());
         }
-        match (authorize::Need::of(&call.request), call.token.as_deref()) {
+        match (call.request.need(), call.token.as_deref()) {
             // A token needs no policy to read itself or to log out.
-            (authorize::Need::OwnToken(secret), _) if self.store.is_stored_locally(secret) => return Some(from_store()),
-            (authorize::Need::OwnToken(_), _) => {}
+            (Need::OwnToken(secret), _) if self.store.is_stored_locally(secret) => return Some(from_store()),
+            (Need::OwnToken(_), _) => {}
             (_, Some(secret)) if self.store.is_stored_locally(secret) => {
                 return Some(self.check_replica(secret).and_then(|()| from_store()));
             }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::jwt_config::JwtConfig;
+use crate::api::describe;
 use crate::id::Index;
 use crate::time::Duration;
 
@@ -146,6 +147,24 @@ pub enum AuthChange {
     /// Deletes the token with this secret, if the token was created by a login. An empty secret selects the caller's
     /// token.
     Logout(String),
+}
+
+describe! {
+    AuthChange;
+    "acl.auth.set_method": Self::SetMethod(method) =>
+        kind: Write, need: Manage, objects: named([("auth-method", &method.name)]);
+    "acl.auth.delete_method": Self::DeleteMethod(name) =>
+        kind: Write, need: Manage, objects: named([("auth-method", name)]);
+    "acl.auth.set_rule": Self::SetRule(rule) =>
+        kind: Write, need: Manage, objects: named([("auth-method", &rule.auth_method)]);
+    "acl.auth.delete_rule": Self::DeleteRule(id) =>
+        kind: Write, need: Manage, objects: Object::record("binding-rule", *id);
+    // The client may have put its credential into the wrong field.
+    "acl.auth.login": Self::Login(Login { auth_method, bearer_token, .. }) =>
+        kind: Write, need: Nothing,
+        objects: named([("auth-method", if auth_method == bearer_token { "***" } else { auth_method })]);
+    "acl.auth.logout": Self::Logout(secret) =>
+        kind: Write, need: OwnToken(secret), objects: [];
 }
 
 impl From<AuthChange> for crate::api::Request {

@@ -28,7 +28,7 @@ pub use replication::{Cursor, Page, RecordKey};
 pub use requests::{AgentToken, Change, Query, TokenSpec};
 pub(crate) use subject::Subject;
 
-use super::ReadOptions;
+use super::{ReadOptions, describe};
 use crate::id::Index;
 pub use crate::rules::acl::Syntax;
 use crate::time::Duration;
@@ -221,6 +221,90 @@ pub enum Request {
     Hold(Permission),
     /// Changes an auth method or a binding rule, logs in, or logs out.
     Auth(Box<AuthChange>),
+}
+
+describe! {
+    Request, with Change, Auth;
+    "acl.set": Self::Set(NewToken { id, .. }) =>
+        kind: Write, need: Manage, objects: Object::token_secret(id);
+    "acl.clone": Self::Clone { id } =>
+        kind: Write, need: CopyToken(id), objects: Object::token_secret(id);
+    "acl.destroy": Self::Destroy { id } =>
+        kind: Write, need: Manage, objects: Object::token_secret(id);
+    "acl.list": Self::List { read } =>
+        kind: Read(Table, read), need: Manage, objects: [];
+    "acl.changes": Self::Changes { read, .. } =>
+        kind: Read(Table, read), need: Manage, objects: [];
+    // A caller that knows a token's secret may read the token's rules.
+    "acl.info": Self::Info { id, read } =>
+        kind: Read(Table, read), need: Nothing, objects: Object::token_secret(id);
+    "acl.resolve": Self::Resolve { read, .. } =>
+        kind: Read(Table, read), need: Nothing, objects: [];
+    // The replication status reveals nothing about tokens.
+    "acl.replication": Self::Replication =>
+        kind: Inspect, need: Nothing, objects: [];
+    "acl.query": Self::Query { query: Query::Own(secret), read } =>
+        kind: Read(Table, read), need: OwnToken(secret), objects: [], path: at("acl/token/self", "");
+    "acl.query": Self::Query { query: Query::Token(id), read } =>
+        kind: Read(Table, read), need: ReadAcl, objects: Object::record("token", *id),
+        path: at_record("acl/token", *id);
+    "acl.query": Self::Query { query: Query::Tokens { .. }, read } =>
+        kind: Read(Table, read), need: ReadAcl, objects: [], path: at("acl/tokens", "");
+    "acl.query": Self::Query { query: Query::Policy(link), read } =>
+        kind: Read(Table, read), need: ReadAcl,
+        objects: Object::record("policy", link.id).into_iter().chain(named([("policy", &link.name)])),
+        path: at_record("acl/policy", link.id);
+    "acl.query": Self::Query { query: Query::Policies, read } =>
+        kind: Read(Table, read), need: ReadAcl, objects: [], path: at("acl/policies", "");
+    "acl.query": Self::Query { query: Query::Role(link), read } =>
+        kind: Read(Table, read), need: ReadAcl,
+        objects: Object::record("role", link.id).into_iter().chain(named([("role", &link.name)])),
+        path: at_record("acl/role", link.id);
+    "acl.query": Self::Query { query: Query::Roles { .. }, read } =>
+        kind: Read(Table, read), need: ReadAcl, objects: [], path: at("acl/roles", "");
+    "acl.query": Self::Query { query: Query::AuthMethod(name), read } =>
+        kind: Read(Table, read), need: ReadAcl, objects: named([("auth-method", name)]);
+    "acl.query": Self::Query { query: Query::BindingRule(id), read } =>
+        kind: Read(Table, read), need: ReadAcl, objects: Object::record("binding-rule", *id);
+    "acl.query": Self::Query {
+        query: Query::AuthMethods | Query::BindingRules { .. } | Query::MethodTokens { .. },
+        read,
+    } =>
+        kind: Read(Table, read), need: ReadAcl, objects: [];
+    "acl.permit.read_acl": Self::Permit(Permission::ReadAcl) =>
+        kind: AnyServer, need: ReadAcl, objects: [];
+    "acl.permit.write_acl": Self::Permit(Permission::WriteAcl) =>
+        kind: AnyServer, need: Manage, objects: [];
+    "acl.permit.read_operator": Self::Permit(Permission::ReadOperator) =>
+        kind: AnyServer, need: ReadOperator, objects: [];
+    "acl.permit.read_agent": Self::Permit(Permission::ReadAgent) =>
+        kind: LocalRead, need: ReadAgent, objects: [];
+    "acl.permit.write_agent": Self::Permit(Permission::WriteAgent) =>
+        kind: LocalRead, need: WriteAgent, objects: [];
+    // `authorize::permit` checks the next three permissions.
+    "acl.permit.read_exec": Self::Permit(Permission::ReadExec) =>
+        kind: AnyServer, need: Token, objects: [];
+    "acl.permit.write_exec": Self::Permit(Permission::WriteExec) =>
+        kind: AnyServer, need: Token, objects: [];
+    "acl.permit.snapshot": Self::Permit(Permission::Snapshot) =>
+        kind: AnyServer, need: Token, objects: [];
+    "acl.hold.read_acl": Self::Hold(Permission::ReadAcl) =>
+        kind: LocalRead, need: ReadAcl, objects: [];
+    "acl.hold.write_acl": Self::Hold(Permission::WriteAcl) =>
+        kind: LocalRead, need: Manage, objects: [];
+    "acl.hold.read_operator": Self::Hold(Permission::ReadOperator) =>
+        kind: LocalRead, need: ReadOperator, objects: [];
+    "acl.hold.read_agent": Self::Hold(Permission::ReadAgent) =>
+        kind: LocalRead, need: ReadAgent, objects: [];
+    "acl.hold.write_agent": Self::Hold(Permission::WriteAgent) =>
+        kind: LocalRead, need: WriteAgent, objects: [];
+    // `authorize::permit` checks the next three permissions.
+    "acl.hold.read_exec": Self::Hold(Permission::ReadExec) =>
+        kind: LocalRead, need: Token, objects: [];
+    "acl.hold.write_exec": Self::Hold(Permission::WriteExec) =>
+        kind: LocalRead, need: Token, objects: [];
+    "acl.hold.snapshot": Self::Hold(Permission::Snapshot) =>
+        kind: LocalRead, need: Token, objects: [];
 }
 
 /// The status of token replication from another datacenter.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Grants, Link, Policy, Role, Spelling};
+use crate::api::describe;
 use crate::time::Duration;
 
 /// A change to a token, policy or role. Deleting a nonexistent record is not an error.
@@ -35,6 +36,29 @@ pub enum Change {
     SetRole(Role),
     /// Deletes a role. Tokens that link to the role lose its rules.
     DeleteRole(Uuid),
+}
+
+describe! {
+    Change;
+    // The store allows only one bootstrap.
+    "acl.change.bootstrap": Self::Bootstrap { .. } =>
+        kind: Write, need: Nothing, objects: [];
+    "acl.change.create_token": Self::CreateToken(TokenSpec { accessor, .. }) =>
+        kind: Write, need: Manage, objects: Object::record("token", *accessor), path: at_record("acl/token", *accessor);
+    "acl.change.update_token": Self::UpdateToken(TokenSpec { accessor, .. }) =>
+        kind: Write, need: Manage, objects: Object::record("token", *accessor), path: at_record("acl/token", *accessor);
+    "acl.change.clone_token": Self::CloneToken { accessor, .. } =>
+        kind: Write, need: Manage, objects: Object::record("token", *accessor);
+    "acl.change.delete_token": Self::DeleteToken(accessor) =>
+        kind: Write, need: Manage, objects: Object::record("token", *accessor), path: at_record("acl/token", *accessor);
+    "acl.change.set_policy": Self::SetPolicy(policy) =>
+        kind: Write, need: Manage, objects: named([("policy", &policy.name)]), path: at_record("acl/policy", policy.id);
+    "acl.change.delete_policy": Self::DeletePolicy(id) =>
+        kind: Write, need: Manage, objects: Object::record("policy", *id), path: at_record("acl/policy", *id);
+    "acl.change.set_role": Self::SetRole(role) =>
+        kind: Write, need: Manage, objects: named([("role", &role.name)]), path: at_record("acl/role", role.id);
+    "acl.change.delete_role": Self::DeleteRole(id) =>
+        kind: Write, need: Manage, objects: Object::record("role", *id), path: at_record("acl/role", *id);
 }
 
 /// A token definition from a client.
@@ -126,4 +150,17 @@ pub enum AgentToken {
     Dns,
     /// The token for services and checks from configuration files. It is used if a definition has no token of its own.
     ConfigFileRegistration,
+}
+
+impl AgentToken {
+    pub(in crate::api) const fn audit_name(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::Agent => "agent",
+            Self::Recovery => "recovery",
+            Self::Replication => "replication",
+            Self::Dns => "dns",
+            Self::ConfigFileRegistration => "config_file_registration",
+        }
+    }
 }

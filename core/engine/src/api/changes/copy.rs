@@ -23,6 +23,16 @@ pub(crate) enum Purpose {
     AdmittedCopy,
 }
 
+impl Purpose {
+    /// Returns the key if a read of `selection` with this purpose keeps the copy of a single key up to date.
+    pub(super) fn copied_key(self, selection: &Selection) -> Option<&[u8]> {
+        match (&selection.ranges[..], &selection.services[..], &selection.state) {
+            ([KeyRange { start, is_prefix: false }], [], None) if self != Self::Stream => Some(start),
+            _ => None,
+        }
+    }
+}
+
 /// The data in one copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Subject {
@@ -44,7 +54,7 @@ impl Request {
 
     /// Returns whether this read is for the copy of a single key.
     pub(crate) fn copies_key(&self) -> bool {
-        !self.selection.ranges.is_empty() && matches!(self.subject(), Some(Subject::Key(_)))
+        self.purpose.copied_key(&self.selection).is_some()
     }
 
     /// Returns the subject of the copy that this read is for, or `None` for a stream.

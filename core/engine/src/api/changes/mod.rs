@@ -18,7 +18,7 @@ pub(crate) use selection::KeyRange;
 pub use selection::{InvalidSelection, Selection};
 
 use super::kv::{Entries, Key};
-use super::{Consistency, ReadOptions, health};
+use super::{Consistency, ReadOptions, describe, health};
 use crate::id::Index;
 use crate::time::Duration;
 
@@ -34,6 +34,16 @@ pub struct Request {
     /// determines which changes are returned.
     pub read: ReadOptions,
     pub(crate) purpose: Purpose,
+}
+
+describe! {
+    Request;
+    // A copy must be denied whenever the queries that it replaces would be. Otherwise the events omit what the token
+    // may not read, and `serving/changes.rs` checks the permission to list prefixes.
+    "changes": Self { selection, read, purpose, .. } =>
+        kind: Read(Table, read), need: purpose.copied_key(selection).map_or(Token, ReadKey),
+        objects: selection.key_names().map(|name| Object::new("key-or-prefix", name))
+            .chain(selection.services().iter().map(|name| Object::new("service", name)));
 }
 
 impl Request {

@@ -5,20 +5,10 @@ use super::lacks;
 use super::need::rule;
 use crate::api::Error;
 use crate::api::exec::{NAMED_EVENT_PREFIX, NAMED_SESSION_PREFIX};
-use crate::api::session::{Behavior, NewSession, Session};
+use crate::api::session::{Behavior, Session};
 use crate::id::SessionId;
-use crate::rules::acl::{Authority, JOB_SESSION_TTL, command_of_job_key, command_of_key, service_of_rollout_lock};
+use crate::rules::acl::{Authority, command_of_job_key, command_of_key, service_of_rollout_lock};
 use crate::state::store::Store;
-
-/// If `session` is being created to run a named command, returns the command's name.
-///
-/// An ACL `command` rule covers only sessions that have the `delete` behavior and at most a job's TTL, so any
-/// other session yields `None`.
-pub(super) fn command_of_new_session(session: &NewSession) -> Option<&str> {
-    let is_ephemeral = session.ttl.duration().is_some_and(|ttl| ttl <= JOB_SESSION_TTL)
-        && Behavior::named(&session.behavior) == Some(Behavior::Delete);
-    session.name.strip_prefix(NAMED_SESSION_PREFIX).filter(|_| is_ephemeral)
-}
 
 /// Returns whether the caller may run the named command for which `session` was created. Returns false if the session
 /// is not for a named command.

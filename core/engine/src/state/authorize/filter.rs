@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use super::need::governed_by;
 use super::{denied_ops, lacks, merge};
 use crate::api::acl::Records;
 use crate::api::catalog::{Check, Meta, Node, Service};
@@ -317,7 +316,7 @@ fn filter_queries(authority: &Authority, request: &Request, queries: &mut Querie
         return Ok(());
     }
     let is_list = matches!(request, Request::Prepared(prepared::Request::List { .. }));
-    queries.retain(|query| governed_by(query).map_or(!is_list, |name| authority.may_read_query(name)));
+    queries.retain(|query| query.acl_name().map_or(!is_list, |name| authority.may_read_query(name)));
     queries.iter_mut().for_each(redact);
     if queries.is_empty() && !is_list { Err(lacks_query(authority)) } else { Ok(()) }
 }
@@ -335,7 +334,7 @@ pub(crate) fn show_query(authority: &Authority, mut query: Arc<Query>) -> Result
         return Ok(query);
     }
     // As in Consul, access requires a matching rule or a management token.
-    if !governed_by(&query).is_some_and(|name| authority.may_read_query(name)) {
+    if !query.acl_name().is_some_and(|name| authority.may_read_query(name)) {
         return Err(lacks_query(authority));
     }
     redact(&mut query);

@@ -3,31 +3,11 @@
 
 use super::exec::rule_for_key;
 use super::lacks;
-use super::need::Need;
-use crate::api::history::{Answer, Difference, Request, Scope};
-use crate::api::{Error, ReadMeta, Reply};
+use crate::api::history::{Answer, Difference, Request};
+use crate::api::{Error, Need, ReadMeta, Reply};
 use crate::id::Index;
 use crate::rules::acl::{Access, Authority};
 use crate::state::store::Store;
-
-/// Returns the permission to check before a key history request is evaluated. Permissions that depend on the affected
-/// keys are checked later, during evaluation.
-pub(super) fn need_of(request: &Request) -> Need<'_> {
-    match request {
-        Request::Prefixes { .. } => Need::Token,
-        Request::Enable { prefix, .. } | Request::Disable { prefix } => Need::ConfigureHistory(prefix),
-        Request::Versions { scope, .. } | Request::At { scope, .. } | Request::Diff { scope, .. } => match scope {
-            Scope::Key(key) => Need::ReadKey(key),
-            Scope::Prefix(prefix) => Need::ReadAnyKeyBelow(prefix),
-        },
-        Request::Rollback { scope: Scope::Key(key), .. } | Request::Purge { scope: Scope::Key(key), .. } => {
-            Need::WriteKey(key)
-        }
-        // The outcome depends on every key in the scope. `check_rollback` also checks each key that changes.
-        Request::Rollback { scope: Scope::Prefix(prefix), .. } => Need::ReadKeysBelow(prefix),
-        Request::Purge { scope: Scope::Prefix(prefix), .. } => Need::WriteKeysBelow(prefix),
-    }
-}
 
 /// Checks that the caller may write each key that a rollback changes.
 ///
@@ -41,7 +21,7 @@ pub(crate) fn check_rollback(authority: &Authority, steps: &[Difference]) -> Res
 /// Answers a history read with the results that the caller may see. Unreadable keys are skipped before pagination, so
 /// that a cursor cannot reveal them.
 pub(crate) fn read_history(authority: &Authority, store: &Store, request: &Request, meta: ReadMeta) -> Reply {
-    if let Need::ReadKey(key) = need_of(request)
+    if let Need::ReadKey(key) = request.need()
         && !authority.may_read_key(key)
     {
         // Read access has not been checked yet if the configuration has no `acl` object.

@@ -1,6 +1,6 @@
 //! Authorization: the only place where requests are checked against their tokens.
 //!
-//! [`Need::of`] returns the permission that a request needs. [`authorize`] resolves the token and checks that
+//! [`Request::need`] returns the permission that a request needs. [`authorize`] resolves the token and checks that
 //! permission. The check uses the current store of the server that evaluates the request. The leader authorizes writes
 //! and non-stale reads, and any server authorizes stale reads. Reads from a [`View`](crate::view::View) are authorized
 //! in the same way. A request is authorized again when a blocked query is answered or a write is proposed again.
@@ -27,14 +27,14 @@ pub(crate) use filter::{
     rules_index, show_query, visible_change,
 };
 pub(crate) use history::{check_rollback, read_history};
-pub(crate) use need::{Need, rule};
+pub(crate) use need::rule;
 pub(crate) use outage::{
     is_blind, stale_replica_error, unless_blinded, unless_withheld, unresolved_error, withheld_rules,
 };
 pub(crate) use txn::{denied_ops, merge};
 
 use crate::api::acl::{self, Permission, Subject};
-use crate::api::{Call, Error, Reply, Request, Response};
+use crate::api::{Call, Error, Need, Reply, Request, Response};
 use crate::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use crate::rules::acl::{Access, Authority, Policy};
 use crate::state::store::Store;
@@ -55,7 +55,7 @@ pub(crate) fn authorize(
     if !config.acl.is_on() {
         return Ok(Authority::everything());
     }
-    match Need::of(request).under(&config.acl) {
+    match request.need().under(&config.acl) {
         Need::Nothing => Ok(Authority::everything()),
         Need::CopyToken(id) if store.token(id).is_none() => Err(Error::NoTokenToClone),
         Need::OwnToken(id) => match store.token(id) {
@@ -101,7 +101,7 @@ pub(crate) fn depends_on_rows(request: &Request) -> bool {
 pub(crate) fn allows(config: &Config, store: &Store, request: &Request, caller: &Authority) -> bool {
     match request {
         Request::Txn(txn) => denied_ops(caller, store, txn).is_empty(),
-        _ => Need::of(request).under(&config.acl).check(caller, store, &config.name).is_ok(),
+        _ => request.need().under(&config.acl).check(caller, store, &config.name).is_ok(),
     }
 }
 
@@ -110,7 +110,7 @@ pub(crate) fn allows(config: &Config, store: &Store, request: &Request, caller: 
 /// # Errors
 /// Fails if the permissions do not allow the request.
 pub(crate) fn check(config: &Config, store: &Store, request: &Request, caller: Authority) -> Result<Authority, Error> {
-    grant(Need::of(request).under(&config.acl), config, store, caller)
+    grant(request.need().under(&config.acl), config, store, caller)
 }
 
 fn grant(need: Need<'_>, config: &Config, store: &Store, caller: Authority) -> Result<Authority, Error> {
@@ -182,7 +182,7 @@ pub(crate) fn while_down(config: &Acl) -> Authority {
 
 /// Returns whether a request needs a permission, and therefore depends on the caller's token.
 pub(crate) fn needs_token(config: &Config, request: &Request) -> bool {
-    config.acl.is_on() && Need::of(request).under(&config.acl) != Need::Nothing
+    config.acl.is_on() && request.need().under(&config.acl) != Need::Nothing
 }
 
 /// Returns the permissions of the agent master token, or `None` if `token` is a different token. The agent resolves the

@@ -191,7 +191,7 @@ fn jobs() -> Vec<(Request, Need<'static>)> {
     let collect = exec::Request::Collect { prefix: prefix.clone(), session, progress: BTreeMap::default(), wait: None };
     let requests =
         [exec::Request::Open { prefix: prefix.clone(), session }, collect, exec::Request::Close { prefix, session }];
-    requests.map(|request| (request.clone().into(), Need::WriteJob(Box::leak(Box::new(request))))).into()
+    requests.map(|request| (request.into(), Need::WriteJob("_rexec", session))).into()
 }
 
 fn tokens() -> Vec<(Request, Need<'static>)> {
@@ -227,7 +227,7 @@ fn variant(request: &Request) -> String {
 fn each_request_needs_the_listed_permission() {
     let table = [keys(), the_agent(), the_cluster(), the_catalog(), queries(), tokens(), jobs()].concat();
     for (request, need) in &table {
-        assert_eq!(Need::of(request), *need, "{request:?}");
+        assert_eq!(request.need(), *need, "{request:?}");
     }
     let variants: BTreeSet<String> = table.iter().map(|(request, _)| variant(request)).collect();
     // The table must cover every request variant. Add a row and update this count when you add a variant.

@@ -8,7 +8,6 @@
 
 use super::filter::may_read_target;
 use super::lacks;
-use super::need::governed_by;
 use crate::api::acl::{RuleSet, Token};
 use crate::api::changes::Subject;
 use crate::api::txn::{CatalogVerb, Op, Verb};
@@ -69,7 +68,7 @@ pub(crate) fn unless_withheld(token: &Token, caller: Authority) -> Result<Author
 /// Returns whether a request lists a prepared query that only a management token can see. No down policy grants that.
 fn lists_unnamed_query(store: &Store, request: &Request) -> bool {
     matches!(request, Request::Prepared(prepared::Request::List { .. }))
-        && store.prepared_queries().any(|query| governed_by(query).is_none())
+        && store.prepared_queries().any(|query| query.acl_name().is_none())
 }
 
 /// Returns whether a caller without rules would get a filtered result. The match is exhaustive, so a new request type
@@ -109,6 +108,6 @@ fn hides_result(caller: &Authority, request: &Request) -> bool {
 }
 
 /// Returns whether a request about the agent omits the objects that the caller may not read.
-const fn is_local_listing(request: &agent::Request) -> bool {
+fn is_local_listing(request: &agent::Request) -> bool {
     request.is_read() && !matches!(request, agent::Request::AgentInfo | agent::Request::AuthorizeCertificate(_))
 }

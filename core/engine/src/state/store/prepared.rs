@@ -47,12 +47,11 @@ impl QueryTopic {
         match request {
             Request::Get { id, .. } => parse(id).map(Self::One),
             Request::List { .. } => Some(Self::All),
-            Request::Create(_)
-            | Request::Update { .. }
-            | Request::Delete { .. }
-            | Request::Execute { .. }
-            | Request::Remote { .. }
-            | Request::Explain { .. } => None,
+            Request::Execute { .. } | Request::Remote { .. } | Request::Explain { .. } => None,
+            write => {
+                debug_assert!(!write.is_read(), "a read needs a topic, or its blocking queries never wake");
+                None
+            }
         }
     }
 

@@ -60,7 +60,7 @@ impl Store {
             }
             // A page may have to skip any number of unreadable keys.
             StoreQuery::Kv(api::kv::Request::Page { page, .. }) => self.has_rows(&page.prefix, rows),
-            StoreQuery::Txn(txn) if txn.is_read_only() => self.has_rows_under_any(txn.trees(), rows),
+            StoreQuery::Txn(txn) if txn.is_read() => self.has_rows_under_any(txn.trees(), rows),
             StoreQuery::Session(api::session::Request::List { .. }) => self.sessions.iter().nth(rows).is_some(),
             StoreQuery::Acl(request) => self.tokens.lists(request, rows),
             StoreQuery::Catalog(api::catalog::Request::Services { node_meta, .. }) if node_meta.is_empty() => {
@@ -129,7 +129,8 @@ impl Store {
             Request::Keys { prefix, separator, .. } => self.kv.keys(prefix, separator),
             Request::GetWithTtl { key, .. } => return Some(self.read_with_ttl(key)),
             Request::Page { page, .. } => return Some(self.read_page_as(page, &Authority::everything())),
-            Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. } => {
+            write => {
+                debug_assert!(!write.is_read(), "a read needs an answer");
                 return None;
             }
         };

@@ -39,7 +39,10 @@ impl SessionTopic {
             Request::Info { id, .. } => SessionId::parse(id).map(Self::One),
             Request::Node { node, .. } => Some(Self::Node(Name::of(node))),
             Request::List { .. } => Some(Self::All),
-            Request::Create(_) | Request::Destroy { .. } | Request::Renew { .. } => None,
+            write => {
+                debug_assert!(!write.is_read(), "a read needs a topic, or its blocking queries never wake");
+                None
+            }
         }
     }
 

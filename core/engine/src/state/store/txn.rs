@@ -176,7 +176,7 @@ impl Store {
 
     /// Answers a read-only transaction, which never blocks. Returns `None` if the transaction writes.
     pub(super) fn query_txn(&self, request: &txn::Request) -> Option<QueryResult> {
-        if !request.is_read_only() {
+        if !request.is_read() {
             return None;
         }
         let outcome = match prepare(&request.ops, |_, _| None) {

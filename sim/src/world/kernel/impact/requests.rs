@@ -16,7 +16,7 @@ const NO_DATACENTER: &str = "another datacenter was unreachable";
 pub(super) fn is_write(request: &Request) -> bool {
     match request {
         Request::Kv(request) => history::read_options(request).is_none(),
-        Request::Txn(request) => !request.is_read_only(),
+        Request::Txn(request) => !request.is_read(),
         Request::Session(session::Request::Create(_) | session::Request::Destroy { .. })
         | Request::Catalog(catalog::Request::Register(_) | catalog::Request::Deregister(_)) => true,
         _ => false,

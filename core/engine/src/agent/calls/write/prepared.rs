@@ -13,11 +13,7 @@ pub(crate) fn check_query(request: &Request) -> Result<(), Error> {
     let (id, before) = match request {
         Request::Get { id, .. } => (id, ""),
         Request::Update { id, .. } | Request::Delete { id } => (id, "Prepared Query lookup failed: "),
-        Request::Create(_)
-        | Request::List { .. }
-        | Request::Execute { .. }
-        | Request::Remote { .. }
-        | Request::Explain { .. } => return Ok(()),
+        _ => return Ok(()),
     };
     let refused = |why| Error::BadQuery(format!("{before}failed prepared query lookup: index error: {why}"));
     parse_uuid(id).map(drop).map_err(refused)

@@ -47,6 +47,6 @@ pub(crate) fn check_session(request: &Request) -> Result<(), Error> {
         Request::Destroy { id } | Request::Renew { id } | Request::Info { id, .. } => {
             Ok(id.parse::<SessionId>().map(drop)?)
         }
-        Request::Create(_) | Request::Node { .. } | Request::List { .. } => Ok(()),
+        _ => Ok(()),
     }
 }

@@ -54,11 +54,11 @@ impl CatalogTopic {
                 catalog::Request::Services { .. } => Self::ServiceNames,
                 catalog::Request::Service { name, .. } => Self::Service(Name::of(name)),
                 catalog::Request::Node { name, .. } => Self::Node(Name::of(name)),
-                catalog::Request::Register(_)
-                | catalog::Request::RegisterKeepingNode(_)
-                | catalog::Request::Deregister(_)
-                | catalog::Request::Datacenters
-                | catalog::Request::At { .. } => return None,
+                catalog::Request::Datacenters | catalog::Request::At { .. } => return None,
+                write => {
+                    debug_assert!(!write.is_read(), "a read needs a topic, or its blocking queries never wake");
+                    return None;
+                }
             },
             StoreQuery::Health(request) => match request {
                 health::Request::Node { name, .. } => Self::NodeChecks(Name::of(name)),
