@@ -10,6 +10,7 @@ use crate::world::event_log::name;
 use crate::world::kernel::World;
 use crate::world::kernel::host::Work;
 use crate::world::kernel::plan::Plan;
+use crate::world::tally::exempts;
 
 /// A measurement at one point in time. It holds the total work of each host and the total client load so far.
 #[derive(Debug)]
@@ -75,7 +76,7 @@ impl Budget {
 impl Checker for Budget {
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
         // Skip the settling time, during which hosts that were down or partitioned catch up.
-        if !world.has_settled() {
+        if exempts("budget/calm-cluster", !world.has_settled()) {
             return Ok(());
         }
         let account = Totals {

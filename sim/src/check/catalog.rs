@@ -214,7 +214,7 @@ impl Indexes {
             self.seen.push((question.clone(), now));
             return Ok(());
         };
-        if now.applied < seen.applied {
+        if exempts("catalog/monotonic-index", now.applied < seen.applied) {
             return Ok(());
         }
         require!(
@@ -374,7 +374,7 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)], is_external: impl
         for (config, agent) in agents {
             let status = member_of(agent, name).map(Member::status);
             require!(
-                status == Some(Status::Failed) || status.is_none() && is_saved,
+                status == Some(Status::Failed) || exempts("catalog/no-stale-node", status.is_none() && is_saved),
                 "catalog/no-stale-node",
                 [Subject::name(name)],
                 "node {name} is down and still in the catalog, but {} reports its gossip status as {status:?} instead \

@@ -43,13 +43,13 @@ pub(crate) struct CatchUp {
 impl CatchUp {
     /// Returns whether a host with limited bandwidth is expected to catch up with the leader. This requires enough
     /// bandwidth for the writes plus protocol overhead, and no other kind of fault.
-    fn is_fast_enough(&self, world: &World, host: usize) -> bool {
+    fn is_fast_enough(&self, world: &World, host: usize, rule: &str) -> bool {
         let Some(bandwidth) = world.net.bandwidth(host) else { return false };
         let write_rate = self.written / (world.now().since(Instant::ZERO).as_secs() + 1);
         // Clients of the host itself compete for its link.
         let is_shared = self.progress.get(&host).is_some_and(|(since, _)| self.last_call.get(&host) > Some(since));
         !tally::exempts(
-            "catch-up/bounded-lag",
+            rule,
             is_shared || bandwidth < write_rate * 2 || world.sole_fault(Bandwidth::KIND.name).is_none(),
         )
     }
@@ -78,7 +78,9 @@ impl Checker for CatchUp {
             }
             Notice::Snapshot(SnapshotEvent::Sending { to, .. }) => {
                 let host = world.hosts.iter().position(|host| host.config.id == *to);
-                let Some(host) = host.filter(|host| self.is_fast_enough(world, *host)) else { return Ok(()) };
+                let Some(host) = host.filter(|host| self.is_fast_enough(world, *host, "catch-up/one-snapshot")) else {
+                    return Ok(());
+                };
                 let (_, sent) = self.progress.entry(host).or_default();
                 *sent += 1;
                 require!(
@@ -99,7 +101,9 @@ impl Checker for CatchUp {
         else {
             return Ok(());
         };
-        let (Some((since, _)), true) = (self.progress.get(&host), self.is_fast_enough(world, host)) else {
+        let (Some((since, _)), true) =
+            (self.progress.get(&host), self.is_fast_enough(world, host, "catch-up/bounded-lag"))
+        else {
             return Ok(());
         };
         let lag = leader.store().index().0.saturating_sub(follower.store().index().0);

@@ -20,6 +20,7 @@ use super::{CheckOutcome, Checker};
 use crate::require;
 use crate::world::event_log::name;
 use crate::world::kernel::World;
+use crate::world::tally::exempts;
 
 /// The difference in seconds up to which two clocks clearly agree, and from which they clearly disagree.
 const CLOSE_S: u64 = 45;
@@ -116,6 +117,7 @@ impl Checker for Causes {
         let is_current = world.agents().all(|(host, _)| world.hosts[host].config.protocol >= Protocol::V15);
         let common = Some(world.hosts[0].wall_s).filter(|clock| world.hosts.iter().all(|host| host.wall_s == *clock));
         let Some(reference) = common.or_else(|| reference_clock(world, leader).filter(|_| is_current)) else {
+            exempts("status/clock-named", true);
             return Ok(());
         };
 
@@ -129,7 +131,7 @@ impl Checker for Causes {
             let error_s = target.wall_s.abs_diff(reference);
             let warns = agent.conditions().iter().any(|condition| condition.kind == Kind::Clock);
             require!(
-                !is_member || if warns { error_s > 0 } else { error_s < FAR_S },
+                exempts("status/clock-named", !is_member) || if warns { error_s > 0 } else { error_s < FAR_S },
                 "status/clock-named",
                 [Host(host)],
                 "the clock of {} is {error_s} s from the servers' clocks, but the agent's warnings are {:?}",

@@ -19,6 +19,7 @@ use super::{CheckOutcome, Checker};
 use crate::require;
 use crate::world::event_log::name;
 use crate::world::kernel::World;
+use crate::world::tally::exempts;
 
 /// The time after which a server with a full disk has removed what it can.
 const CLEANUP_TIME: Duration = Duration::from_secs(3);
@@ -60,7 +61,8 @@ fn reports(world: &World, host: usize, kind: Kind) -> bool {
 impl DiskSpace {
     fn check_snapshots(world: &World, host: usize, process: &Process) -> CheckOutcome {
         let disk = &world.hosts[host].disk;
-        if process.has_lost_files || disk.has_jobs() || !world.hosts[host].inbox.is_empty() {
+        let rules = ["disk/fallback-is-dropped", "disk/fallback-is-kept"];
+        if world.hosts[host].awaits_disk() || rules.map(|rule| exempts(rule, process.has_lost_files)).contains(&true) {
             return Ok(());
         }
 
@@ -74,7 +76,7 @@ impl DiskSpace {
             name(host)
         );
         require!(
-            count >= process.taken.min(2) || process.was_short,
+            count >= process.taken.min(2) || exempts("disk/fallback-is-kept", process.was_short),
             "disk/fallback-is-kept",
             [Host(host)],
             "{} has enough space, but keeps only {count} of its {} snapshots",

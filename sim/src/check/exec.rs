@@ -253,14 +253,14 @@ impl Jobs {
         let datacenter = self.intent(job).datacenter.clone();
         let path = self.paths.get(&job).cloned();
         let is_rewritten = || path.as_ref().is_some_and(|path| is_rewritten_in(world, &datacenter, path));
+        let is_rerun = |node: &String| self.reruns.contains(&Run { job, node: node.clone() });
 
         match event {
             // The result may belong to either run. Both exit codes are checked when the agent writes them.
-            CoordinatorEvent::Reported(NodeResult { node, .. }) | CoordinatorEvent::Ended { node, .. }
-                if self.reruns.contains(&Run { job, node: node.clone() }) =>
-            {
+            CoordinatorEvent::Reported(NodeResult { node, .. }) if exempts("exec/status-reported", is_rerun(node)) => {
                 Ok(())
             }
+            CoordinatorEvent::Ended { node, .. } if exempts("exec/output-complete", is_rerun(node)) => Ok(()),
             CoordinatorEvent::Reported(result) => {
                 let expected = self.status_of(&Run { job, node: result.node.clone() }, result.code);
                 require!(
@@ -382,7 +382,8 @@ impl Jobs {
         let has_expired = self.expired.contains_key(run);
         let is_gated = self.intent(run.job).max_unhealthy.is_some();
         require!(
-            (code == TIMED_OUT) == has_expired || self.expired.get(run) == Some(&true),
+            (code == TIMED_OUT) == has_expired
+                || exempts("exec/timeout-reported", self.expired.get(run) == Some(&true)),
             "exec/timeout-reported",
             [],
             "{} reported exit code {code}, but the command's timeout {} expired",

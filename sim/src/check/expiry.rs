@@ -13,6 +13,7 @@ use lictor_model::Step;
 use super::{CheckOutcome, Checker};
 use crate::require;
 use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The longest TTL whose end a run waits for.
 pub(crate) const LONGEST_TTL: Duration = Duration::from_secs(25);
@@ -115,7 +116,7 @@ impl Checker for Expiry {
         for (key, Countdown { length, committed, .. }) in &self.pending {
             let bound = time_to_expire(world, *length);
             require!(
-                world.now() < *committed + bound || !world.is_calm_since(world.now() - bound),
+                world.now() < *committed + bound || exempts("expiry/timely", !world.is_calm_since(world.now() - bound)),
                 "expiry/timely",
                 [Subject::key(key)],
                 "{} had {length:?} left, but still exists after {bound:?} without faults",

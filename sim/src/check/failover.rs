@@ -58,7 +58,8 @@ impl Failover {
     fn check_write(&self, world: &World, call: &OpenCall, began: Instant, error: Option<&Error>) -> CheckOutcome {
         let host = &world.hosts[call.host];
         let is_forwarded = self.led.get(&call.host).is_none_or(|at| *at < call.invoked);
-        if !is_forwarded || self.upgraded.is_none() || host.agent.is_none() || host.leaving.is_some() {
+        let is_gone = host.agent.is_none() || host.leaving.is_some();
+        if !is_forwarded || exempts("calls/outcome-known", self.upgraded.is_none() || is_gone) {
             return Ok(());
         }
         let waited = host.clock.local(world.now()).since(began);
@@ -78,7 +79,7 @@ impl Failover {
     fn check_staleness(&self, world: &World, call: &OpenCall, response: &Response) -> CheckOutcome {
         if !world.hosts[call.host].plan.client
             || matches!(call.call.request, Request::Acl(_))
-            || !self.reaches_leader(world, call.host)
+            || exempts("calls/current-server-used", !self.reaches_leader(world, call.host))
         {
             return Ok(());
         }
@@ -119,7 +120,7 @@ impl Checker for Failover {
         let is_unlogged = matches!(call.call.request, Request::Operator(_) | Request::Event(_) | Request::Keyring(_));
         if call.call.request.read_options().is_none()
             && !is_unlogged
-            && self.upgraded.is_some_and(|at| at + DISCOVERY <= world.now())
+            && !exempts("calls/outcome-known", self.upgraded.is_none_or(|at| world.now() < at + DISCOVERY))
         {
             self.writes.insert(id, world.hosts[call.host].clock.local(world.now()));
         }

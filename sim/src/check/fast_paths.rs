@@ -22,6 +22,7 @@ use crate::world::fault::disks::FullDisk;
 use crate::world::fault::network::{LONGEST_MILD_MS, Partition};
 use crate::world::kernel::plan::Plan;
 use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// How many times in a row a leader may backtrack by a single entry. A leader backtracks to find the last entry that
 /// matches a follower's log. With the follower's hints, it should need only one step per conflicting term.
@@ -70,7 +71,7 @@ impl FastPaths {
         Self {
             severity,
             election_timeout,
-            succession: (is_flawless && named < alone).then_some(alone),
+            succession: (is_flawless && severity <= Severity::Mild && named < alone).then_some(alone),
             has_had_leader: false,
             leaderless: None,
             led: None,
@@ -82,15 +83,15 @@ impl FastPaths {
 
     /// Checks that a departing leader transfers leadership, so that the cluster is only briefly without a leader.
     fn check_succession(&mut self, world: &World) -> CheckOutcome {
-        let Some(most) = self.succession else { return Ok(()) };
         let has_leader = world.record.raft.leader().is_some();
         self.has_had_leader |= has_leader;
         match self.leaderless {
             None if self.has_had_leader && !has_leader => self.leaderless = Some(world.now()),
             Some(since) if has_leader => {
                 let without = world.now().since(since);
+                let most = self.succession.unwrap_or_default();
                 require!(
-                    without < most,
+                    exempts("fast-path/succession", self.succession.is_none()) || without < most,
                     "fast-path/succession",
                     [],
                     "the cluster had no leader for {without:?}, although no fault prevented an election"
@@ -125,8 +126,7 @@ impl FastPaths {
 
     /// Checks that a leader with a full disk transfers leadership to a server that can write.
     fn check_leader_can_write(&mut self, world: &World) -> CheckOutcome {
-        let can_transfer = self.severity <= Severity::Mild || world.sole_fault(FullDisk::KIND.name).is_some();
-        let leader = can_transfer.then(|| world.agent(world.leader()?)).flatten();
+        let leader = world.leader().and_then(|host| world.agent(host));
         let Some(leader) = leader.filter(|agent| agent.raft().is_unfit_to_lead()) else {
             self.unwritable_since = None;
             return Ok(());
@@ -135,7 +135,9 @@ impl FastPaths {
         let can_write = |host: usize, agent: &Agent| {
             members.is_voter(world.hosts[host].config.id) && !agent.raft().is_unfit_to_lead()
         };
-        if !world.agents().any(|(host, agent)| can_write(host, agent)) {
+        let can_transfer = self.severity <= Severity::Mild || world.sole_fault(FullDisk::KIND.name).is_some();
+        let has_successor = || world.agents().any(|(host, agent)| can_write(host, agent));
+        if exempts("fast-path/leader-can-write", !can_transfer || !has_successor()) {
             self.unwritable_since = None;
             return Ok(());
         }
@@ -155,10 +157,9 @@ impl FastPaths {
 impl Checker for FastPaths {
     fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
         self.check_leader_can_write(world)?;
-        if self.severity > Severity::Mild {
-            return Ok(());
+        if self.severity <= Severity::Mild {
+            self.follow_leader(world);
         }
-        self.follow_leader(world);
         self.check_succession(world)
     }
 
@@ -207,11 +208,11 @@ impl Checker for FastPaths {
         let lacks_tokens = matches!(call.call.request, lictor_core::api::Request::Event(_))
             && world.hosts[call.host].config.acl.is_on()
             && has_led.is_some_and(|(_, since)| call.invoked < since + world.election_time());
-        if crate::world::tally::exempts("fast-path/no-error-with-leader", is_lost && lacks_tokens) {
+        if exempts("fast-path/no-error-with-leader", self.severity > Severity::Mild || is_lost && lacks_tokens) {
             return Ok(());
         }
         require!(
-            self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
+            !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
             "fast-path/no-error-with-leader",
             [Host(call.host)],
             "{} returned {error:?} for a call made at {:?}, although {} was the leader throughout",
@@ -236,7 +237,7 @@ impl Checker for FastPaths {
                 .contains(&world.now())
         });
         require!(
-            self.severity > Severity::Mild || was_cut || !runs,
+            !runs || exempts("fast-path/no-false-failure", self.severity > Severity::Mild || was_cut),
             "fast-path/no-false-failure",
             [Host(host)],
             "{} marked {name} as failed, although that member was running and was never paused for long",

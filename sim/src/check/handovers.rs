@@ -21,6 +21,7 @@ use crate::require;
 use crate::world::event_log::name;
 use crate::world::kernel::World;
 use crate::world::kernel::disturbances::{Cause, Channel};
+use crate::world::tally::exempts;
 
 /// The time without gossip after which a server counts as deaf.
 const DEAF_AFTER: Duration = Duration::from_secs(2);
@@ -104,7 +105,10 @@ impl Checker for Handovers {
         let term = leader.raft_status().term;
         let since = self.due.take().filter(|(due, _)| *due == term).map_or(now, |(_, since)| since);
         let is_deaf = self.heard.get(&host).is_some_and(|at| now.since(*at) > DEAF_AFTER);
-        if !is_deaf || leader.raft().is_transferring() || !has_successors(world, host, leader, since) {
+        if !is_deaf
+            || leader.raft().is_transferring()
+            || exempts("raft/deaf-leader-hands-over", !has_successors(world, host, leader, since))
+        {
             return Ok(());
         }
 

@@ -115,15 +115,14 @@ fn check_not_early(world: &World) -> CheckOutcome {
     let model = &world.record.model;
     for pair in model.steps(Index(0), model.applied()).windows(2) {
         let [before, after] = [&pair[0].state, &pair[1].state];
-        if after.is_incomplete || !matches!(&pair[1].command, Some(Command::History(it)) if matches!(**it, Age { .. }))
-        {
+        let is_pruning = matches!(&pair[1].command, Some(Command::History(it)) if matches!(**it, Age { .. }));
+        if !is_pruning || exempts("history/never-early", after.is_incomplete) {
             continue;
         }
         let pruned = after.history.prefixes().filter(|it| before.history.retention(it) != after.history.retention(it));
         // The changes in a restored image may come from another log.
-        for (max_age, newest) in
-            pruned.filter_map(|it| after.history.retention(it)).filter(|it| it.1 > after.restored_at)
-        {
+        let is_own = |newest| !exempts("history/never-early", newest <= after.restored_at);
+        for (max_age, newest) in pruned.filter_map(|it| after.history.retention(it)).filter(|it| is_own(it.1)) {
             let written = Index(after.applied.0 - (after.index().0 - newest.0));
             let age = world.record.committed_at(after.applied).since(world.record.committed_at(written));
             require!(
@@ -140,7 +139,8 @@ fn check_not_early(world: &World) -> CheckOutcome {
 /// Checks that no change has been retained for much longer than its age limit while the cluster was free of faults.
 fn check_pruned(world: &World) -> CheckOutcome {
     let (model, now) = (&world.record.model, world.now());
-    for (max_age, oldest) in model.latest().history.oldest_changes().filter(|_| !model.latest().is_incomplete) {
+    let oldest_changes = model.latest().history.oldest_changes();
+    for (max_age, oldest) in oldest_changes.filter(|_| !exempts("history/pruned", model.latest().is_incomplete)) {
         let start = model.steps(Index(0), model.applied()).iter().rfind(|step| match &step.command {
             Some(Command::History(command)) if matches!(**command, Enable { .. }) => true,
             Some(Command::Upgrade { .. }) => true,
@@ -168,7 +168,7 @@ impl Checker for KeyHistory {
             check_permission(world, call, request, reply)?;
         }
         let is_read = call.call.request.read_options().is_some();
-        if is_read && is_modeled(world, call) && (is_narrow || sees_everything(world, call)) {
+        if is_read && (is_narrow || sees_everything(world, call)) && is_modeled(world, call, "history/matches-model") {
             check_read(world, call, request, reply)?;
         }
         Ok(())

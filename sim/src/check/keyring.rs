@@ -319,7 +319,9 @@ impl Ledger {
                     || restores_requested_key && ![&home, &Pool::Wan].contains(&pool)
                     || others().any(|(_, other)| other.may_affect(begin, pool, member));
                 require!(
-                    is_exempt || is_applied(request, history.at(begin)) || !is_applied(request, history.current()),
+                    is_applied(request, history.at(begin))
+                        || !is_applied(request, history.current())
+                        || exempts("keyring/failure-rolled-back", is_exempt),
                     "keyring/failure-rolled-back",
                     [],
                     "{request:?} failed, but was not rolled back on {member} in the pool {pool:?}: {rings:?}"

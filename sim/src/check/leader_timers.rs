@@ -21,6 +21,7 @@ use crate::require;
 use crate::world::event_log::name;
 use crate::world::kernel::disturbances::Cause;
 use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The interval between two searches for overdue records.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -65,9 +66,10 @@ struct Limits {
 
 impl Limits {
     /// Returns whether a timer that began at `began` may still be running, or waiting for a retry.
-    fn allows(&self, began: Instant, length: Duration, retry: Duration) -> bool {
+    fn allows(&self, rule: &str, began: Instant, length: Duration, retry: Duration) -> bool {
         let slowest = |time: Duration| time * (100 + DRIFT_PERCENT) / 100 + SLACK;
-        self.now <= (began.max(self.restarted) + slowest(length)).max(self.blocked + slowest(retry))
+        let postponed = (self.restarted + slowest(length)).max(self.blocked + slowest(retry));
+        self.now <= began + slowest(length) || exempts(rule, self.now <= postponed)
     }
 }
 
@@ -90,7 +92,7 @@ impl LeaderTimers {
             let Some(promise) = promises.get(&world.hosts[0].config.datacenter, id) else { continue };
             let renewed = promise.restarted.max(self.renewed.get(&id).copied().unwrap_or_default());
             require!(
-                limits.allows(renewed, ttl * 2, EXPIRY_RETRY),
+                limits.allows("session/expiry-proposed", renewed, ttl * 2, EXPIRY_RETRY),
                 "session/expiry-proposed",
                 [Host(limits.host), Subject::session(id)],
                 "the leader {} has not ended session {id}, which has a TTL of {ttl:?} and was renewed at {renewed}",
@@ -121,8 +123,9 @@ fn check_delays(world: &World, limits: &Limits) -> CheckOutcome {
     let may_retry = world.plan.limits.as_ref().is_some_and(|limits| limits.large_change.is_some());
     for (key, delay) in model.delays_at(model.applied()) {
         let began = world.record.committed_at(delay.since);
+        let length = delay.length + DELAY_RETRY * 3 * u32::from(may_retry);
         require!(
-            limits.allows(began, delay.length + DELAY_RETRY * 3 * u32::from(may_retry), DELAY_RETRY),
+            limits.allows("lock/delay-end-proposed", began, length, DELAY_RETRY),
             "lock/delay-end-proposed",
             [Host(limits.host), Subject::key(key)],
             "the leader {} has not ended the lock delay of {key:?}, which began at {began} and lasts {:?}",
@@ -141,7 +144,7 @@ fn check_keys(world: &World, limits: &Limits) -> CheckOutcome {
         let began = world.record.committed_at(written(key));
         require!(
             // The leader waits 5 % longer than the TTL.
-            limits.allows(began, left * 105 / 100, EXPIRY_RETRY),
+            limits.allows("expiry/proposed", began, left * 105 / 100, EXPIRY_RETRY),
             "expiry/proposed",
             [Host(limits.host), Subject::key(key)],
             "the leader {} has not deleted {key:?}, which had {left:?} left at {began}",
@@ -181,7 +184,7 @@ impl Checker for LeaderTimers {
         self.next_search = now + INTERVAL;
 
         let until = |causes| world.host_disturbed_until(host, causes).unwrap_or_default();
-        let restored = model.restores().last().map_or(Instant::ZERO, |index| world.record.committed_at(*index));
+        let restored = world.record.restored_at().unwrap_or_default();
         let limits = Limits {
             host,
             now,

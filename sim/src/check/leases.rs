@@ -15,6 +15,7 @@ use crate::world::event_log::name;
 use crate::world::event_log::text::span;
 use crate::world::kernel::host::server_of;
 use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// A checker for leases and leadership transfers.
 #[derive(Debug, Default)]
@@ -42,7 +43,7 @@ impl Checker for Leases {
             // If the operator has made a server the only member, that server is unaware of the other servers and its
             // lease never expires.
             require!(
-                until <= now || until == Instant::NEVER,
+                until <= now || exempts("lease/no-overlap", until == Instant::NEVER),
                 "lease/no-overlap",
                 [Host(host), Host(other), Term(term)],
                 "{} became leader in term {term} while {} still holds a lease from term {} for another {}",

@@ -43,18 +43,19 @@ impl Locks {
     }
 
     fn check_timers(&self, world: &World) -> CheckOutcome {
-        let is_overdue = |started: Instant, length: Duration| {
+        let is_overdue = |rule, started: Instant, length: Duration| {
             let latest_start = world.now() - (length * (100 + DRIFT_PERCENT) / 100 + SLACK);
-            started < latest_start && self.is_stable_since(world, latest_start)
+            started < latest_start && !exempts(rule, !self.is_stable_since(world, latest_start))
         };
         let model = &world.record.model;
         // A restore restarts the timers of the lock delays in its snapshot.
-        let restored = model.restores().last().map_or(Instant::ZERO, |index| world.record.committed_at(*index));
+        let restored = world.record.restored_at().unwrap_or_default();
         let may_retry = world.plan.limits.as_ref().is_some_and(|limits| limits.large_change.is_some());
         for (key, delay) in model.delays_at(model.applied()) {
             let began = world.record.committed_at(delay.since);
+            let length = delay.length + DELAY_RETRIES * u32::from(may_retry);
             require!(
-                !is_overdue(began.max(restored), delay.length + DELAY_RETRIES * u32::from(may_retry)),
+                !is_overdue("lock/delays-end", began.max(restored), length),
                 "lock/delays-end",
                 [Subject::key(key)],
                 "the lock delay of {key:?} began at {began} and lasts {:?}, but has not ended",
@@ -65,7 +66,7 @@ impl Locks {
         for (id, ttl) in model.sessions.alive().filter_map(|session| Some((session.id, session.ttl.duration()?))) {
             let Some(promise) = promises.get(&world.hosts[0].config.datacenter, id) else { continue };
             require!(
-                !is_overdue(promise.restarted, ttl * 2),
+                !is_overdue("session/expires", promise.restarted, ttl * 2),
                 "session/expires",
                 [Subject::session(id)],
                 "session {id} still exists, although its TTL is {ttl:?} and it was last renewed at {}",

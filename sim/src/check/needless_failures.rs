@@ -12,7 +12,7 @@ use crate::violation;
 use crate::world::event_log::name;
 use crate::world::fault::routine::FullDisks;
 use crate::world::kernel::{Answer, OpenCall, World};
-use crate::world::tally::exempts;
+use crate::world::tally::{checked, exempts};
 
 /// A checker for the errors returned to clients.
 #[derive(Debug)]
@@ -20,7 +20,12 @@ pub(crate) struct NeedlessFailures;
 
 impl Checker for NeedlessFailures {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
-        let Answer::Reply(Err(error)) = answer else { return Ok(()) };
+        const RULE: &str = "calls/no-needless-error";
+        let Answer::Reply(reply) = answer else { return Ok(()) };
+        let Err(error) = reply else {
+            checked(RULE);
+            return Ok(());
+        };
         let names_the_disks = matches!(error, Error::DiskFull | Error::CannotCommit { .. });
         let is_unavailable =
             matches!(error, Error::NoLeader | Error::NoServers | Error::LeadershipLost | Error::LeaderUnreachable)
@@ -35,30 +40,33 @@ impl Checker for NeedlessFailures {
         let has_full_disks = world.sole_fault(FullDisks::KIND.name).is_some();
         let situation = if has_full_disks && is_unavailable && world.is_steady_since(call.invoked) {
             // A disk that rejects all writes prevents a new leader from committing its first entry.
-            if world.hosts.iter().any(|host| host.disk.is_blocked && !host.disk.copies_on_write) {
+            if exempts(RULE, world.hosts.iter().any(|host| host.disk.is_blocked && !host.disk.copies_on_write)) {
                 return Ok(());
             }
             "the only fault is full disks"
         } else if world.is_calm_since(call.invoked) && world.is_caught_up() {
             // A voter that had no space for a snapshot accepts the next one only after a pause.
             let mut refusals = world.servers().filter_map(|(_, host)| host.snapshot_refused_at);
-            if names_the_disks && exempts("calls/no-needless-error", refusals.any(|at| call.invoked < at + WRITE_RETRY))
-            {
+            if names_the_disks && exempts(RULE, refusals.any(|at| call.invoked < at + WRITE_RETRY)) {
                 return Ok(());
             }
             "the cluster is in a fault-free period"
         } else {
+            exempts(RULE, true);
             return Ok(());
         };
         match world.leader().filter(|leader| world.belongs_to_cluster(call.host, *leader)) {
             Some(leader) => Err(violation!(
-                "calls/no-needless-error",
+                RULE,
                 [Host(call.host), Host(leader)],
                 "{} returned the error \"{error}\", although {situation} and {} is the leader",
                 name(call.host),
                 name(leader)
             )),
-            None => Ok(()),
+            None => {
+                exempts(RULE, true);
+                Ok(())
+            }
         }
     }
 }

@@ -105,7 +105,7 @@ fn check_page(world: &World, call: &OpenCall, read: &Read<Box<Page>>, is_narrow:
     if let Some(wait) = wait
         && asked > Index(0)
         && world.leader() == Some(host)
-        && world.is_calm_since(call.invoked)
+        && !tally::exempts("paging/blocks-until-change", !world.is_calm_since(call.invoked))
     {
         let waited_since = |start: Instant| world.now().since(start.max(call.invoked));
         // A change of the token's rules may also end the wait.

@@ -31,6 +31,7 @@ use crate::world::kernel::disk::{Disk, SECTOR};
 use crate::world::kernel::host::persisted;
 use crate::world::kernel::plan::Plan;
 use crate::world::kernel::rng::{Stream, stream};
+use crate::world::tally::{checked, exempts};
 use crate::{require, violation};
 
 /// The number of bytes that sampled checks may read, for each step of a server.
@@ -83,7 +84,7 @@ impl PowerCuts {
     /// Checks a disk that keeps only the synced data, and one that also keeps a random part of the other data.
     fn check(&mut self, world: &World, host: usize) -> CheckOutcome {
         let target = &world.hosts[host];
-        if target.disk.is_lying() {
+        if exempts("store/recoverable", target.disk.is_lying()) {
             return Ok(());
         }
         let mut synced = target.disk.durable();
@@ -109,14 +110,16 @@ impl PowerCuts {
         let target = &world.hosts[host];
         let Some(files) = self.files.get_mut(&host) else { return Ok(()) };
         let first = first_segment(&target.disk);
-        if std::mem::replace(&mut files.first_segment, first) == first || target.disk.is_lying() {
+        if std::mem::replace(&mut files.first_segment, first) == first {
             return Ok(());
         }
 
         let mut disk = target.disk.durable();
         let snapshots = snapshot_files(&disk);
         let [.., _, newest] = &snapshots[..] else { return Ok(()) };
-        if files.inherited_snapshot.as_ref() == Some(newest) || !target.can_rebuild_snapshot(newest) {
+        let may_lack_fallback =
+            files.inherited_snapshot.as_ref() == Some(newest) || !target.can_rebuild_snapshot(newest);
+        if exempts("disk/compaction-keeps-fallback", target.disk.is_lying() || may_lack_fallback) {
             return Ok(());
         }
         disk.delete(newest);
@@ -157,6 +160,7 @@ impl PowerCuts {
 /// Recovers the state on a copy of a server's disk, and checks that it keeps the server's promises.
 fn check_recovery(world: &World, host: usize, disk: &mut Disk) -> Result<Recovered, String> {
     let target = &world.hosts[host];
+    checked("store/recoverable");
     let recovered = recovery::recover(disk, Some(target.config.id), usize::MAX).map_err(|why| {
         violation!(
             "store/recoverable",

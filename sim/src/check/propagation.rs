@@ -98,14 +98,15 @@ impl Propagation {
     fn check_registrations(&mut self, world: &World) -> CheckOutcome {
         let now = world.now();
         let all = 0..self.excused_until.len();
-        if let Some(restore) = world.record.model.restores().last() {
-            self.excuse(all.clone(), world.record.committed_at(*restore) + AFTER_RESTORE);
+        if let Some(restored) = world.record.restored_at() {
+            self.excuse(all.clone(), restored + AFTER_RESTORE);
         }
         if world.may_miss_primary_since(now) {
             self.excuse(all.clone(), now + AFTER_FAILURE);
         }
         let Some(leader) = world.leader().and_then(|leader| world.agent(leader)).filter(|_| world.is_calm_since(now))
         else {
+            exempts("gossip/catalog-in-time", true);
             self.excuse(all, if world.plan.is_flawless() { now } else { now + AFTER_FAILURE });
             return Ok(());
         };
@@ -181,14 +182,14 @@ impl Checker for Propagation {
     /// Records a membership change observed by the agent on `host`, and expects the change to reach the agent's peers.
     /// Two agents are peers only if they see each other as alive.
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
-        if !self.has_calm_pool {
-            return Ok(());
-        }
         let (name, fate) = match notice {
             Notice::Pool(PoolEvent::Joined { name, .. }) => (name, MemberChange::Joined),
             Notice::Pool(PoolEvent::Failed { name, .. } | PoolEvent::Left { name, .. }) => (name, MemberChange::Gone),
             _ => return Ok(()),
         };
+        if exempts("gossip/spreads-in-time", !self.has_calm_pool) {
+            return Ok(());
+        }
         self.checked += usize::from(self.expected.remove(&(host, name.clone())).is_some());
         self.check_pool(world)?;
         // A member can join and leave repeatedly, so drop any expectation of the opposite change.

@@ -14,6 +14,7 @@ use crate::require;
 use crate::world::event_log;
 use crate::world::kernel::World;
 use crate::world::kernel::plan::Plan;
+use crate::world::tally::exempts;
 
 /// The minimum number of times that an agent transmits each broadcast. An agent that sends this many packets in one
 /// step could queue a broadcast and finish sending it within that step. The checker would then never see the broadcast
@@ -70,13 +71,13 @@ impl Checker for Relay {
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(pool) = world.agent(host).map(Agent::gossip) else { return Ok(()) };
         let (state, messages) = (&mut self.hosts[host], world.hosts[host].work.messages);
-        let is_done = state.live.min(pool.live()) <= 1
-            || messages - state.messages >= TRANSMISSIONS
-            || world.hosts[host].leaving.is_some();
+        let is_done = state.live.min(pool.live()) <= 1 || messages - state.messages >= TRANSMISSIONS;
+        let is_leaving = world.hosts[host].leaving.is_some();
         // If several members changed in one step, the agent may have had no peers between those changes.
         if let [name] = &state.changed[..]
             && !is_done
             && state.live != pool.live()
+            && !exempts("gossip/member-relayed", is_leaving)
         {
             require!(
                 pool.broadcasts().members.is_about(name),
@@ -86,10 +87,10 @@ impl Checker for Relay {
                 event_log::name(host)
             );
         }
-        if is_done || !pool.broadcasts().events.is_empty() {
+        if is_done || is_leaving || !pool.broadcasts().events.is_empty() {
             state.event_queued_at = world.now();
         }
-        if state.has_event && world.plan.faults.is_empty() {
+        if state.has_event && !exempts("gossip/event-relayed", !world.plan.faults.is_empty()) {
             require!(
                 world.now().since(state.event_queued_at) <= REPORTED_WITHIN,
                 "gossip/event-relayed",

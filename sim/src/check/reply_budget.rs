@@ -21,6 +21,7 @@ use crate::world::event_log::name;
 use crate::world::event_log::text::span;
 use crate::world::kernel::World;
 use crate::world::kernel::disturbances::Cause;
+use crate::world::tally::exempts;
 
 const CHUNK_BYTES: usize = 16 << 10;
 
@@ -91,16 +92,15 @@ impl ReplyBudget {
         };
         let since = *waiting.waits_since.get_or_insert(now);
         let server = waiting.server;
-        let is_judged = waiting.is_held(now)
-            && world.leader() == Some(host)
-            && !world.is_host_disturbed(host, &[Cause::Suspended], since);
+        let is_judged = waiting.is_held(now) && world.leader() == Some(host);
         if !is_judged || !self.transfers.values().any(|other| other.server == server && other.has_begun) {
             return Ok(());
         }
 
         let stalled = now.since(self.progressed.get(&server).map_or(since, |at| since.max(*at)));
         require!(
-            stalled <= MUST_YIELD_AFTER,
+            exempts("crowd/silent-receivers-yield", world.is_host_disturbed(host, &[Cause::Suspended], since))
+                || stalled <= MUST_YIELD_AFTER,
             "crowd/silent-receivers-yield",
             [Host(host)],
             "{} has kept a reply waiting for {}, although only silent receivers hold its budget",

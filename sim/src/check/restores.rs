@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::CheckOutcome;
 use crate::require;
 use crate::world::kernel::World;
+use crate::world::tally::exempts;
 
 /// Returns the origin that an image records. In a simulation, only the simulated cluster records one.
 fn origin_of(chunks: &[Bytes]) -> Option<Origin> {
@@ -44,7 +45,10 @@ pub(crate) fn check_restored(world: &World, id: Uuid, chunks: &[Bytes]) -> Check
         [],
         "another cluster's snapshot replaced the data at entry {entry} without a confirmation"
     );
-    if before.protocol >= Protocol::V15 { check_follows_clock(world, model.at(entry).index()) } else { Ok(()) }
+    if exempts("restore/index-follows-clock", before.protocol < Protocol::V15) {
+        return Ok(());
+    }
+    check_follows_clock(world, model.at(entry).index())
 }
 
 /// Checks that the first index of a rebuilt cluster has the magnitude of the time of day in microseconds. The hosts'

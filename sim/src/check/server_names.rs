@@ -24,6 +24,7 @@ use super::{CheckOutcome, Checker};
 use crate::require;
 use crate::world::event_log::name;
 use crate::world::kernel::World;
+use crate::world::tally::exempts;
 
 /// The checker of the decision and its effects.
 #[derive(Debug, Default)]
@@ -166,7 +167,8 @@ impl Checker for Verification {
 
         for (host, agent) in world.agents().filter(|(host, _)| !is_disabled(world, *host)) {
             require!(
-                verifies_own_servers(world, agent) || !world.belongs_to_cluster(host, leader),
+                verifies_own_servers(world, agent)
+                    || exempts("server-names/all-verify", !world.belongs_to_cluster(host, leader)),
                 "server-names/all-verify",
                 [Host(host), Host(leader)],
                 "{} does not verify its servers, although they have the name",

@@ -67,9 +67,10 @@ impl Checker for SessionQueries {
             let (Some(of), Some((index, _))) = (subject(world, call), blocks(call)) else { continue };
             let Some(change) = model.sessions.must_wake(of, model.log_index(index), model.applied()) else { continue };
             let since = |liveness| world.record.committed_at(change).max(call.invoked).max(liveness);
-            let may_block = liveness.is_none_or(|at| world.now().since(since(at)) <= BOUND);
+            let is_in_time = liveness.is_some_and(|at| world.now().since(since(at)) <= BOUND);
+            let is_delayed = || liveness.is_none() || world.may_miss_primary_since(call.invoked);
             require!(
-                may_block || exempts("session/no-missed-wake-up", world.may_miss_primary_since(call.invoked)),
+                is_in_time || exempts("session/no-missed-wake-up", is_delayed()),
                 "session/no-missed-wake-up",
                 [Host(host), Applied(change)],
                 "missed wake-up: a blocking query for sessions with index {index} is still blocked on {}, although its \

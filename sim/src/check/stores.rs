@@ -16,6 +16,7 @@ use super::{CheckOutcome, Checker, snapshot};
 use crate::world::event_log::name;
 use crate::world::kernel::World;
 use crate::world::kernel::history::{Outcome, describe_outcome, entries_of};
+use crate::world::tally::exempts;
 use crate::{require, violation};
 
 /// The smallest number of entries between two routine comparisons of a store with the model.
@@ -101,7 +102,8 @@ impl Checker for Stores {
             let model = &world.record.model;
             let (entries, applied) = (entries_of(&response).map_or(&[][..], Vec::as_slice), model.applied());
             require!(
-                model.latest().is_incomplete || model.find(|_| true, entries, applied, applied).is_some(),
+                exempts("store/keys-match-log", model.latest().is_incomplete)
+                    || model.find(|_| true, entries, applied, applied).is_some(),
                 "store/keys-match-log",
                 [Host(host), Snapshot],
                 "the store of {} does not match the committed log: {}",

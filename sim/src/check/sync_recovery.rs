@@ -67,7 +67,7 @@ impl Host {
     fn check(&mut self, world: &World, host: usize, agent: &Agent) -> CheckOutcome {
         let now = world.now();
         let earlier = self.waiting_since.take();
-        if !self.is_in_outage || !world.is_connected_since(host, now) {
+        if !self.is_in_outage || exempts(RULE, !world.is_connected_since(host, now)) {
             return Ok(());
         }
         let Some(key) = self.pending_change(world, host, agent) else { return Ok(()) };

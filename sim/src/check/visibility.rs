@@ -110,7 +110,7 @@ pub(super) fn shows(state: &State, node: &str, key: &Key, row: Option<&Row>) -> 
 /// service that the agent knows.
 fn reassigned_checks(world: &World, host: usize, rows: &BTreeMap<Key, Row>) -> BTreeMap<Key, String> {
     let model = &world.record.model;
-    if model.restores().last().is_none_or(|index| world.record.committed_at(*index) + AFTER_RESTORE < world.now()) {
+    if world.record.restored_at().is_none_or(|restored| restored + AFTER_RESTORE < world.now()) {
         return BTreeMap::new();
     }
 
@@ -171,7 +171,7 @@ impl Host {
         let mut expected = BTreeMap::new();
         for key in before.keys().chain(after.keys()) {
             let is_changed = before.get(key) != after.get(key) && !is_side_effect(key);
-            if self.backlog.is_none() && !self.had_twins && is_changed {
+            if is_changed && !exempts(VISIBLE, self.backlog.is_some() || self.had_twins) {
                 expected.insert(key.clone(), after.get(key).cloned());
             }
         }
@@ -242,6 +242,7 @@ impl Checker for Visibility {
             // An agent stops writing while it leaves, or while it may be a clone.
             let is_silent = target.leaving.is_some() || agent.gossip().is_contested();
             if !known.is_undisturbed || is_silent || has_twins(agent) {
+                exempts(VISIBLE, !call.expected.is_empty());
                 call.expected.clear();
             }
             // A later change can replace a row before it is written.
@@ -251,10 +252,9 @@ impl Checker for Visibility {
                 |key: &Key| call.reassigned.get(key).is_some_and(|id| agent.local().service(id).is_none());
             call.expected.retain(|key, _| !exempts(VISIBLE, has_lost_service(key)));
 
-            let may_await_disk = target.disk.has_jobs() || !target.inbox.is_empty();
             let wakes_in_time = now < call.deadline && agent.poll_timeout().is_some_and(|due| due <= call.deadline);
             require!(
-                world.open_call(*id).is_none() || may_await_disk || wakes_in_time,
+                world.open_call(*id).is_none() || target.awaits_disk() || wakes_in_time,
                 "registration/answered-in-time",
                 [Host(host), Call(*id)],
                 "{} lets call {id} wait for the catalog beyond {}, at {now} on its clock",
@@ -269,7 +269,8 @@ impl Checker for Visibility {
         let Some(call) = self.hosts.get_mut(&open.host).and_then(|known| known.calls.remove(&id)) else {
             return Ok(());
         };
-        if !matches!(answer, Answer::Reply(Ok(_))) || world.agent(open.host).is_none() {
+        let has_changed_rows = matches!(answer, Answer::Reply(Ok(_))) && !call.expected.is_empty();
+        if !has_changed_rows || exempts(VISIBLE, world.agent(open.host).is_none()) {
             return Ok(());
         }
 

@@ -127,6 +127,7 @@ impl Checker for Wakes {
         for (id, blocked) in &mut self.blocked {
             let Some(call) = world.open_call(*id).filter(|call| call.host == host) else { continue };
             let Some(state) = own_state(world, call) else {
+                exempts("watch/no-missed-wake-up", true);
                 released.push(*id);
                 continue;
             };

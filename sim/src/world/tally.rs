@@ -30,7 +30,8 @@ pub(crate) fn checked(rule: &str) {
     update(rule, |count| count.checked += 1);
 }
 
-/// Returns `is_exempt`, and counts an exemption from `rule` if it is true.
+/// Returns `is_exempt`, and counts an exemption from `rule` if it is true. Call it for every check that a fault, a
+/// restart or a version prevents, once the event is known to concern the rule.
 pub(crate) fn exempts(rule: &str, is_exempt: bool) -> bool {
     if is_exempt {
         update(rule, |count| count.exempted += 1);

@@ -365,7 +365,7 @@ impl AccessControl {
         if let [call] = writes[..]
             && let Some(attempt) = recorded_attempt(world, call)
             && before != after
-            && self.abandoned.get(&host) != Some(&target.generation)
+            && !exempts("access/authorized", self.abandoned.get(&host) == Some(&target.generation))
         {
             let source = source_of(&call.call.request, world.is_primary(), target.config.server);
             let rights = self.candidates(world, &attempt.token, source, attempt.invoked);

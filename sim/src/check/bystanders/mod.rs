@@ -145,9 +145,7 @@ impl Bystanders {
         let model = &world.record.model;
         let index = self.checked;
         let before = model.at(index.prev());
-        if self.connections.has_node_of_predecessor(world, before, host) {
-            return Ok(());
-        }
+        let is_inherited = self.connections.has_node_of_predecessor(world, before, host);
         let after = model.at(index);
         let node = &world.hosts[host].config.name;
         let is_recent = |at: Instant| world.now().since(at) < AFTERMATH;
@@ -157,7 +155,7 @@ impl Bystanders {
         let may_be_by_client = !is_verdict
             && (self.written.get(&*without_case(node)).copied().is_some_and(is_recent)
                 || matches!(command, Some(Command::Txn(_)))
-                || model.restores().last().is_some_and(|restore| is_recent(world.record.committed_at(*restore))));
+                || world.record.restored_at().is_some_and(is_recent));
         let rules = match world.is_calm_since(world.now()) {
             true => ["bystander/node-stays", "bystander/service-stays"],
             false => ["bystander/node-stays-during-faults", "bystander/service-stays-during-faults"],
@@ -165,7 +163,7 @@ impl Bystanders {
         for (rule, check) in rules.into_iter().zip([SERF_CHECK_ID, CHECK]) {
             // A client may remove the service at its agent.
             let stays = is_passing(after, node, check) || check == CHECK && after.check(node, check).is_none();
-            if !is_passing(before, node, check) || exempts(rule, !stays && may_be_by_client) {
+            if !is_passing(before, node, check) || exempts(rule, is_inherited || !stays && may_be_by_client) {
                 continue;
             }
             require!(
@@ -189,7 +187,7 @@ impl Bystanders {
         require!(
             !has_failed
                 || !is_passing(model.at(index.prev()), node, SERF_CHECK_ID)
-                || model.restores().contains(&index),
+                || exempts("bystander/late-boot", model.restores().contains(&index)),
             "bystander/late-boot",
             [Host(host), Entry(index)],
             "entry {index} fails {}, which may boot up to 30 s late after a blackout",
@@ -215,13 +213,13 @@ impl Bystanders {
             self.reconnected.remove(&host);
             return Ok(());
         }
-        if !self.connections.is_bystander(world, host) {
+        let is_bystander = self.connections.is_bystander(world, host);
+        if !is_bystander {
             self.note_disconnection(world, host);
-            return Ok(());
         }
 
         let outdated_for = world.now().since(world.record.committed_at(missing)).min(leader_age(world));
-        if outdated_for <= IN_TRANSIT {
+        if outdated_for <= IN_TRANSIT || exempts("bystander/staleness-reported", !is_bystander) {
             return Ok(());
         }
         let read = ReadOptions { consistency: Consistency::Stale, index: Index(0), wait: None };
@@ -248,6 +246,7 @@ impl Bystanders {
 
     /// Checks that the leader reports the failures that its gossip knows of.
     fn check_failures(&mut self, world: &World, leader: usize) -> CheckOutcome {
+        const RULE: &str = "bystander/failure-reported";
         let Some(agent) = world.agent(leader) else { return Ok(()) };
         let now = world.now();
         let status = agent.raft_status();
@@ -265,16 +264,18 @@ impl Bystanders {
                 _ if !is_failed => drop(self.failures.remove(&host)),
                 Some(Failure::Reported) => {}
                 _ if !is_unreported => drop(self.failures.insert(host, Failure::Reported)),
-                _ if !is_able => drop(self.failures.remove(&host)),
+                _ if exempts(RULE, !is_able) => drop(self.failures.remove(&host)),
                 // A suspended leader cannot send the pings that confirm a failure.
-                Some(Failure::Known(_, since)) if world.is_host_disturbed(leader, &[Cause::Suspended], since) => {
+                Some(Failure::Known(_, since))
+                    if exempts(RULE, world.is_host_disturbed(leader, &[Cause::Suspended], since)) =>
+                {
                     self.failures.remove(&host);
                 }
                 // The leader proposes corrections only after its earlier ones are applied.
                 _ if status.applied < status.last.index => {}
                 Some(Failure::Known(term, since)) if term == status.term => require!(
                     now.since(since) <= REPORTS_WITHIN + if has_other_id() { NEWCOMER_GRACE } else { Duration::ZERO },
-                    "bystander/failure-reported",
+                    RULE,
                     [Host(leader), Host(host)],
                     "the leader {} has listed {} as failed for {}, but has not failed its node",
                     name(leader),
@@ -303,7 +304,7 @@ impl Bystanders {
         let has_current_server = leader_age(world) > LEAVES_WITHIN
             && self.connections.duration(now, host) > LEAVES_WITHIN
             && world.leader().is_some_and(|leader| world.belongs_to_cluster(host, leader));
-        if staleness <= STALE || !has_current_server {
+        if staleness <= STALE || exempts("bystander/leaves-stale-server", !has_current_server) {
             self.stale_answers.remove(&host);
             return Ok(());
         }

@@ -12,6 +12,7 @@ use crate::world::event_log::name;
 use crate::world::event_log::text::span;
 use crate::world::kernel::CheckOutcome;
 use crate::world::kernel::disturbances::Channel;
+use crate::world::tally::exempts;
 
 /// The time for two confirmations, each of which may wait ten seconds for a successor with the same name.
 const CONFIRMS_WITHIN: Duration = Duration::from_secs(25);
@@ -31,7 +32,8 @@ impl Ephemeral {
             let is_dead = world.agents().all(|(host, _)| world.hosts[host].config.name != *node);
             let member = sample.leader.gossip().listed_member(node);
             let failed = member.filter(|it| it.status() == Status::Failed && it.tags.contains_key("rc_tm"));
-            let Some(member) = failed.filter(|_| is_dead && quorum.voters.iter().all(is_witness)) else {
+            let lacks_witness = || exempts("casualty/node-removed", !quorum.voters.iter().all(is_witness));
+            let Some(member) = failed.filter(|_| is_dead && !lacks_witness()) else {
                 self.0.remove(node);
                 continue;
             };

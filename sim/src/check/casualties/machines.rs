@@ -18,6 +18,7 @@ use crate::world::kernel::{CheckOutcome, World};
 use crate::world::tally::{checked, exempts};
 
 const SESSION_ENDS: &str = "casualty/session-ends";
+const FOLLOWS_MACHINE: &str = "casualty/session-follows-machine";
 
 /// The time that a leader gets beyond gossip's longest suspicion, which is 24 s for up to ten agents.
 const BEYOND_SUSPICION: Duration = Duration::from_secs(21);
@@ -94,13 +95,16 @@ impl Machines {
         if state.node(&config.name).is_none_or(|node| node.id != owner) {
             return;
         }
+        // The checks are counted here, because the leader usually ends these sessions before the next sample.
         for session in state.sessions().filter(|session| same_name(&session.node, &config.name)) {
             if session.checks.iter().any(|check| check == SERF_CHECK_ID) {
                 let node = config.name.clone();
                 let orphan = Orphan { host, node, replaced: now, successor_unlisted: now };
                 self.orphans.insert(session.id, orphan);
-                // The session may end before the next sample.
                 checked(SESSION_ENDS);
+            }
+            if session.agent.is_some_and(|agent| agent != config.id) {
+                checked(FOLLOWS_MACHINE);
             }
         }
     }
@@ -180,8 +184,8 @@ impl Machines {
             self.displaced.insert(session.id, displaced);
             let able = self.gossip_disturbed.max(self.unable).max(sample.quorum.since + INHERITED_TRUST);
             require!(
-                !sample.is_overdue(displaced.max(able), limit),
-                "casualty/session-follows-machine",
+                !sample.is_overdue(displaced, limit) || exempts(FOLLOWS_MACHINE, !sample.is_overdue(able, limit)),
+                FOLLOWS_MACHINE,
                 [Host(sample.quorum.leader), Subject::session(session.id)],
                 "session {} belongs to a dead machine, although the leader has listed another one as {} for {}",
                 session.id,
@@ -236,9 +240,10 @@ impl Machines {
             let absent = sample.world.host_disturbed_until(orphan.host, Cause::PROCESS).unwrap_or_default();
             let since = orphan.replaced.max(absent).max(self.gossip_disturbed);
             sample.check_named(sample.quorum.leader, since.max(self.able), WARNING)?;
+            let is_late = sample.is_overdue(orphan.replaced, limit)
+                && !exempts(SESSION_ENDS, !sample.is_overdue(since.max(self.unable), limit));
             require!(
-                !sample.is_overdue(since.max(self.unable), limit)
-                    && !sample.is_overdue(orphan.successor_unlisted, WRITES_WITHIN),
+                !is_late && !sample.is_overdue(orphan.successor_unlisted, WRITES_WITHIN),
                 SESSION_ENDS,
                 [Host(orphan.host), Subject::session(*id)],
                 "session {id} depends on the health of a dead machine, whose name {} another machine took {} ago",

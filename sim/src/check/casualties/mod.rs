@@ -92,9 +92,7 @@ impl Sample<'_> {
 
     /// Returns the last time at which a client or a restore overwrote rows of a node.
     fn overwritten_at(&self, node: &str) -> Option<Instant> {
-        let record = &self.world.record;
-        let restored = record.model.restores().last().map(|index| record.committed_at(*index));
-        self.written.get(without_case(node).as_ref()).copied().max(restored)
+        self.written.get(without_case(node).as_ref()).copied().max(self.world.record.restored_at())
     }
 
     /// Returns whether the catalog lists a node as that of a live agent.

@@ -16,6 +16,7 @@ use crate::check::CheckOutcome;
 use crate::check::window::Window;
 use crate::require;
 use crate::world::kernel::{OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The number of events per batch that are checked individually. The client's state is compared with the store after
 /// each of the first `COMPARED_EVENTS` events, and always at the end of the batch.
@@ -155,10 +156,10 @@ impl Batches {
             && world.agent(call.host).is_some()
             && world.hosts[call.host].config.server
             && (sent.is_none() || world.leader() == Some(call.host));
-        let has_journal = self.journal.is_some_and(|(host, at)| {
-            host == call.host && world.now() < at + Duration::from_secs(3) && world.is_calm_since(at)
-        });
-        let has_journal = has_journal && is_local && resumed == Resumed::Unchanged;
+        let journal =
+            self.journal.filter(|(host, at)| *host == call.host && world.now() < *at + Duration::from_secs(3));
+        let has_journal = journal.is_some() && is_local && resumed == Resumed::Unchanged;
+        let may_have_lost_journal = || journal.is_some_and(|(_, at)| !world.is_calm_since(at));
         self.journal = (is_local && end >= model.latest().visible_index()).then_some((call.host, call.invoked));
 
         for (number, event) in batch.events.iter().enumerate() {
@@ -180,7 +181,10 @@ impl Batches {
             check_purges(event, model.steps(model.log_index(index), reached))?;
             let skipped = model.steps(model.log_index(since), model.log_index(index));
             require!(
-                event.kind != EventKind::Merged || !has_journal || skipped.iter().any(may_be_merged),
+                event.kind != EventKind::Merged
+                    || !has_journal
+                    || skipped.iter().any(may_be_merged)
+                    || exempts("changes/no-needless-merge", may_have_lost_journal()),
                 "changes/no-needless-merge",
                 [Host(call.host), Entry(index)],
                 "a stream merged the changes between the indexes {since} and {index}, although its server has a \

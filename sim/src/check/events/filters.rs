@@ -128,7 +128,7 @@ pub(crate) fn check_listing(world: &World, call: &OpenCall, request: &Request, l
 
     // A later process on the same host may have another name.
     let host = &world.hosts[call.host];
-    if host.generation == call.generation {
+    if !exempts("events/only-targets", host.generation != call.generation) {
         let node = &host.config.name;
         let stray = listed.events.iter().find(|event| is_match(&event.node_filter, node) == Some(false));
         require!(stray.is_none(), "events/only-targets", [Host(call.host)], "the node {node} received {stray:?}");
@@ -190,7 +190,8 @@ impl Firing {
         // Other workloads may have changed the agent's services.
         let target = &world.hosts[host];
         let is_unchanged = target.generation == self.generation && is_target(world, host, event) == self.was_target;
-        match self.was_target.filter(|_| is_unchanged) {
+        let rule = if self.was_target == Some(true) { "events/reach-targets" } else { "events/only-targets" };
+        match self.was_target.filter(|_| !exempts(rule, !is_unchanged)) {
             Some(false) => require!(
                 found.is_none(),
                 "events/only-targets",

@@ -229,12 +229,13 @@ impl CoordinatorCheck {
         let options = self.judge.options();
         // With access control, a server fires the event. A service filter may match only in the catalog.
         let gets_event = !self.is_remote && !config.acl.is_on() && options.service.is_empty();
-        if !gets_event || !config.exec.enabled || self.was_restricted || options.wait < RESPONSE_TIME {
+        if !gets_event || !config.exec.enabled || options.wait < RESPONSE_TIME {
             return Ok(());
         }
 
         require!(
-            !self.silent.contains(&config.name) || exempts("exec/agent-responds", self.is_disturbed(world)),
+            !self.silent.contains(&config.name)
+                || exempts("exec/agent-responds", self.was_restricted || self.is_disturbed(world)),
             "exec/agent-responds",
             [Host(self.host)],
             "{} did not acknowledge job {}, although no fault affects its agent",

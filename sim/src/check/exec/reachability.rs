@@ -89,7 +89,7 @@ pub(crate) fn is_served(world: &World, host: usize, since: Instant) -> bool {
     let has_route = world.hosts[host].config.server
         || servers().all(|server| keeps_up(server) && are_connected(world, host, server, since));
     let is_store_usable = world.overloaded_until.is_none_or(|until| until < since)
-        && world.record.model.restores().last().is_none_or(|index| world.record.committed_at(*index) < since)
+        && world.record.restored_at() < Some(since)
         && !world.may_miss_primary_since(since);
 
     keeps_up(host) && keeps_up(leader) && working * 2 > voters().count() && has_route && is_store_usable

@@ -11,6 +11,7 @@ use regex::Regex;
 
 use crate::check::CheckOutcome;
 use crate::require;
+use crate::world::tally::exempts;
 
 /// The time for which a coordinator retries its reads.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -194,7 +195,12 @@ impl Requests {
 
     /// Checks a job whose cleanup is over.
     pub(super) fn check_end(&self) -> CheckOutcome {
-        require!(!self.is_inbox_open || self.has_given_up_cleanup, "exec/cleanup", [], "the inbox stays open");
+        require!(
+            !self.is_inbox_open || exempts("exec/cleanup", self.has_given_up_cleanup),
+            "exec/cleanup",
+            [],
+            "the inbox stays open"
+        );
         Ok(())
     }
 }

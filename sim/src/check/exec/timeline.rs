@@ -13,6 +13,7 @@ use lictor_core::time::{Duration, Instant};
 use super::requests::{Requests, Retried};
 use crate::check::CheckOutcome;
 use crate::require;
+use crate::world::tally::exempts;
 
 /// The time that a coordinator waits for further nodes after all expected nodes have finished.
 const SETTLE: Duration = Duration::from_millis(100);
@@ -103,7 +104,8 @@ impl Timeline {
         let is_failing = self.is_inbox_failing
             || [Retried::Results, Retried::Health].iter().any(|kind| requests.failing_since(*kind).is_some());
         let is_running = self.heard_at.is_some() && !requests.has_ended();
-        if !is_running || is_failing || self.unread > 0 || requests.pending().any(suspends) {
+        let is_busy = || self.unread > 0 || requests.pending().any(suspends);
+        if !is_running || is_busy() || exempts("exec/ends-on-time", is_failing) {
             self.busy_at = now;
             return Ok(());
         }

@@ -72,7 +72,8 @@ impl Checker for Copies {
             return Ok(());
         }
         let states = window.states();
-        if states.iter().any(|state| state.is_incomplete) || result(&states[0], request).is_none() {
+        let is_incomplete = states.iter().any(|state| state.is_incomplete);
+        if exempts("copies/read-is-current", is_incomplete) || result(&states[0], request).is_none() {
             return Ok(());
         }
         let state_filter = match request.unwrapped() {

@@ -217,6 +217,7 @@ impl Checker for Filters {
         for (id, blocked) in &mut self.blocked {
             let Some(call) = world.open_call(*id).filter(|call| call.host == host) else { continue };
             let Some(state) = own_state(world, call) else {
+                exempts("filter/no-missed-wake-up", true);
                 released.push(*id);
                 continue;
             };

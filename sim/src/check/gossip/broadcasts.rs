@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::step::{Observed, Step};
 use crate::check::CheckOutcome;
 use crate::require;
+use crate::world::tally::exempts;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Update {
@@ -45,6 +46,7 @@ pub(super) struct Broadcasts {
 impl Broadcasts {
     pub(super) fn check(&mut self, step: &Step<'_>, new_events: &[Uuid]) -> CheckOutcome {
         if step.may_be_alone() || step.gossip.counters().overflowed > step.before.counters.overflowed {
+            exempts("gossip/update-passed-on", !self.owed.is_empty());
             self.owed.clear();
             return Ok(());
         }

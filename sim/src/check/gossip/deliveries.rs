@@ -17,6 +17,7 @@ use crate::require;
 use crate::world::kernel::World;
 use crate::world::kernel::disk::Disk;
 use crate::world::kernel::disturbances::Cause;
+use crate::world::tally::{checked, exempts};
 
 /// The file with the Lamport times of intents and events.
 const CLOCKS: &str = "agent/clocks";
@@ -85,14 +86,11 @@ impl Deliveries {
         step.traffic.delivered.iter().try_for_each(|id| self.check_delivery(step, *id))?;
 
         let Step { world, host, .. } = *step;
-        let is_writing = world.hosts[host].disk.has_jobs() || !world.hosts[host].inbox.is_empty();
+        let is_writing = world.hosts[host].awaits_disk();
         for (id, arrived) in self.due.iter().filter(|_| !is_writing) {
+            let since = world.now() - WRITE_RETRY - world.host_disturbed_for(host, &[Cause::Suspended], Instant::ZERO);
             require!(
-                world.is_host_disturbed(
-                    host,
-                    &[Cause::FullDisk],
-                    world.now() - WRITE_RETRY - world.host_disturbed_for(host, &[Cause::Suspended], Instant::ZERO)
-                ),
+                exempts("events/delivered", world.is_host_disturbed(host, &[Cause::FullDisk], since)),
                 "events/delivered",
                 [Host(host)],
                 "{} has had the event {id} since {arrived}, and its disk is idle, but it has not handled the event",
@@ -152,7 +150,9 @@ impl Deliveries {
     }
 
     fn check_delivery(&mut self, step: &Step<'_>, id: Uuid) -> CheckOutcome {
-        self.due.remove(&id);
+        if self.due.remove(&id).is_some() {
+            checked("events/delivered");
+        }
         require!(
             !self.excluded.contains(&id),
             "events/only-targets",
@@ -166,7 +166,7 @@ impl Deliveries {
         let disk = &step.world.hosts[step.host].disk;
         let saved = saved_clock(disk.copy_folder(CLOCKS).durable());
         require!(
-            saved >= Some(time) || disk.is_lying(),
+            saved >= Some(time) || exempts("events/time-saved-first", disk.is_lying()),
             "events/time-saved-first",
             [Host(step.host), Disk],
             "{} handled the event {id} with the Lamport time {time}, but only {saved:?} would survive a power loss",
@@ -177,7 +177,7 @@ impl Deliveries {
 
     /// Checks that a push/pull offers the recent events to a member that has missed them.
     fn check_push_pulls(&mut self, step: &Step<'_>) -> CheckOutcome {
-        for state in push_pulls(&step.traffic.sent).filter(|_| step.accepts_all()) {
+        for state in push_pulls(&step.traffic.sent).filter(|_| !exempts("events/in-push-pull", !step.accepts_all())) {
             self.accepted.retain(|(time, _)| is_recent(step, *time));
             let offered: BTreeSet<_> = state.events.iter().map(|timed| (timed.time, timed.event.id)).collect();
             let missing = self.accepted.difference(&offered).next();

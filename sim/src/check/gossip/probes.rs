@@ -85,9 +85,9 @@ impl Probes {
 
         self.check_retries(step)?;
         self.note_answers(step);
-        let overdue = self.probe.take_if(|probe| step.now >= *probe.ends.end()).filter(|probe| !probe.is_uncertain);
+        let overdue = self.probe.take_if(|probe| step.now >= *probe.ends.end());
         require!(
-            overdue.is_none(),
+            overdue.as_ref().is_none_or(|probe| exempts("gossip/probe-ends", probe.is_uncertain)),
             "gossip/probe-ends",
             [Host(step.host)],
             "{} has not given up the unanswered {overdue:?}",

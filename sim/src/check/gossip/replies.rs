@@ -8,6 +8,7 @@ use lictor_core::time::Instant;
 use super::step::{Observed, Step, rank};
 use crate::check::CheckOutcome;
 use crate::require;
+use crate::world::tally::exempts;
 
 /// A ping on behalf of another member.
 #[derive(Debug)]
@@ -34,7 +35,9 @@ fn has_sent_ack(step: &Step<'_>, to: SocketAddr, wanted: u64) -> bool {
 impl Replies {
     pub(super) fn check(&mut self, step: &Step<'_>) -> CheckOutcome {
         self.check_relays(step)?;
-        for received in step.traffic.received.iter().filter(|_| step.accepts_all()) {
+        for received in
+            step.traffic.received.iter().filter(|_| !exempts("gossip/request-answered", !step.accepts_all()))
+        {
             let Some(is_answered) = self.follow_request(step, received) else { continue };
             require!(
                 is_answered,
@@ -49,7 +52,9 @@ impl Replies {
         for sent in &step.traffic.sent {
             match &sent.message {
                 Message::Ack { seq, .. } => check_ack(step, *seq)?,
-                Message::PushPull(state) if step.accepts_all() => check_full_state(step, state)?,
+                Message::PushPull(state) if !exempts("gossip/full-state", !step.accepts_all()) => {
+                    check_full_state(step, state)?
+                }
                 _ => {}
             }
         }
@@ -84,7 +89,8 @@ impl Replies {
                 .any(|it| matches!(it, Message::PushPull(reply) if reply.is_reply && reply.seq == request.seq)),
             Message::Suspect { name, from, .. } | Message::Dead { name, from, .. } if name == step.me() => {
                 let accuser = step.other(from).filter(|it| it.old == Some(it.new))?.new;
-                if received.is_stream || accuser.address != received.peer || step.world.hosts[step.host].is_stopping() {
+                let is_direct = !received.is_stream && accuser.address == received.peer;
+                if !is_direct || exempts("gossip/request-answered", step.world.hosts[step.host].is_stopping()) {
                     return None;
                 }
                 // Other broadcasts may fill the packet.
@@ -102,7 +108,8 @@ impl Replies {
             let waited = step.now.since(relay.sent);
             relay.has_nacked = waited > timeout / 2
                 && step.sent_to(relay.origin).any(|it| *it == Message::Nack { seq: relay.origin_seq });
-            let is_due = waited >= timeout || step.accepts_all() && step.has_ack(relay.seq);
+            let is_due =
+                waited >= timeout || step.has_ack(relay.seq) && !exempts("gossip/relay-answers", !step.accepts_all());
             require!(
                 relay.has_nacked || !is_due,
                 "gossip/relay-answers",
@@ -125,7 +132,8 @@ impl Replies {
         }
         let pause = step.now.since(self.exchanged);
         require!(
-            pause <= step.options.push_pull_every(step.others.len() + 1) * 2 + step.options.probe_interval,
+            exempts("gossip/regular-push-pull", has_few_live)
+                || pause <= step.options.push_pull_every(step.others.len() + 1) * 2 + step.options.probe_interval,
             "gossip/regular-push-pull",
             [Host(step.host)],
             "{} has not started a push/pull for {pause:?}",

@@ -32,6 +32,7 @@ use super::{CheckOutcome, Checker};
 use crate::world::event_log::name;
 use crate::world::kernel::workload::CheckRunEvent;
 use crate::world::kernel::{OpenCall, World};
+use crate::world::tally::exempts;
 use crate::{require, violation};
 use model::Model;
 pub(crate) use model::REPORT;
@@ -186,7 +187,7 @@ fn follow_runs(
             model.finish_run(&CheckResult::TimedOut, check, now)?;
         } else if let Some(result) = step.results.get(&run) {
             model.finish_run(result, check, now)?;
-        } else if !is_stopping {
+        } else if !exempts("checks/run-times-out", is_stopping) {
             require!(
                 now < since + timeout + RESULT_GRACE,
                 "checks/run-times-out",
@@ -216,22 +217,15 @@ fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instan
     let waits = match model.spec.source {
         Source::Run { .. } => model.run.is_some() || !has_free_slot,
         // The stored deadline may have passed already.
-        _ => model.is_resuming && model.status == CRITICAL,
+        _ => exempts("checks/on-time", model.is_resuming && model.status == CRITICAL),
     };
+    if waits {
+        return Ok(());
+    }
+
     let due = model.due.1;
-    require!(
-        waits || now < due,
-        "checks/on-time",
-        [],
-        "no run of {:?} has started, although it is due",
-        model.spec.source
-    );
-    require!(
-        waits || wakes_at <= due,
-        "checks/on-time",
-        [],
-        "it is due at {due}, but the agent sleeps until {wakes_at}"
-    );
+    require!(now < due, "checks/on-time", [], "no run of {:?} has started, although it is due", model.spec.source);
+    require!(wakes_at <= due, "checks/on-time", [], "it is due at {due}, but the agent sleeps until {wakes_at}");
     Ok(())
 }
 

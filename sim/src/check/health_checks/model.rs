@@ -10,6 +10,7 @@ use lictor_core::time::{Duration, Instant};
 use super::spec::{Source, Spec};
 use crate::check::CheckOutcome;
 use crate::require;
+use crate::world::tally::exempts;
 
 /// The prefix of the output text in a TTL update. The prefix is followed by the status, and then by text that differs
 /// for each update.
@@ -103,7 +104,7 @@ impl Model {
         if self.is_resuming {
             // The results from before the restart are unknown, so only a full streak determines the status.
             let needed = if is_failure { options.failures_before_critical } else { options.success_before_passing };
-            if streak.min(self.failures.len() as u64) < needed {
+            if exempts("checks/status", streak.min(self.failures.len() as u64) < needed) {
                 return Ok(());
             }
             self.is_resuming = false;

@@ -37,6 +37,8 @@ const POWER_LOSSES: u64 = 4;
 /// The precision with which a restart must keep a deadline.
 const PRECISION: Duration = Duration::from_millis(1);
 
+const SURVIVES: &str = "checks/status-survives-power-loss";
+
 /// The checker of stored check states. It follows the checks that have a [`Spec`].
 #[derive(Debug, Default)]
 pub(crate) struct StoredStates {
@@ -127,7 +129,7 @@ fn check_power_losses(world: &World, host: usize, call: CallId, check: &Check) -
         let Some(found) = find(&restored, check) else { continue };
         require!(
             !is_better(&found.status, &check.status),
-            "checks/status-survives-power-loss",
+            SURVIVES,
             [Host(host), Subject::name(&check.id)],
             "{} has acknowledged that the check {} is {}, but after a power loss the check would be {}",
             name(host),
@@ -171,7 +173,10 @@ impl Checker for StoredStates {
     fn handle_answer(&mut self, world: &mut World, id: CallId, open: &OpenCall, answer: &Answer) -> CheckOutcome {
         let (Request::Agent(request), Answer::Reply(Ok(_))) = (&open.call.request, answer) else { return Ok(()) };
         let target = &world.hosts[open.host];
-        let Some(agent) = target.agent.as_ref().filter(|_| target.generation == open.generation) else { return Ok(()) };
+        let Some(agent) = target.agent.as_ref().filter(|_| target.generation == open.generation) else {
+            exempts(SURVIVES, matches!(request, AgentRequest::UpdateCheck { .. }));
+            return Ok(());
+        };
 
         let known = self.hosts.entry(open.host).or_default();
         for check in affected(agent.local(), request) {
@@ -181,7 +186,7 @@ impl Checker for StoredStates {
                     .heartbeats
                     .push(Heartbeat { check: check.clone(), lasts_until: arrived + ttl.saturating_sub(PRECISION) });
             }
-            if check.status != PASSING && !target.disk.is_lying() {
+            if check.status != PASSING && !exempts(SURVIVES, target.disk.is_lying()) {
                 check_power_losses(world, open.host, id, check)?;
                 known.failures.insert(check.id.clone(), check.clone());
             }
@@ -220,7 +225,7 @@ impl Checker for StoredStates {
         for (host, agent) in world.agents() {
             let target = &world.hosts[host];
             let was_full = self.hosts.get(&host).is_some_and(|known| known.refused_tasks != target.refused_tasks);
-            if !was_full || target.disk.has_jobs() || !target.inbox.is_empty() {
+            if !was_full || target.awaits_disk() {
                 continue;
             }
 
@@ -246,7 +251,7 @@ impl Checker for StoredStates {
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let target = &world.hosts[host];
         let Some(known) = self.hosts.get_mut(&host).filter(|known| !known.heartbeats.is_empty()) else { return Ok(()) };
-        if target.agent.is_none() || target.disk.has_jobs() || !target.inbox.is_empty() {
+        if target.agent.is_none() || target.awaits_disk() {
             return Ok(());
         }
 

@@ -25,6 +25,7 @@ use lictor_model::catalog::CHECK_IN_USE;
 
 use super::CheckOutcome;
 use crate::require;
+use crate::world::tally::exempts;
 use contents::{Contents, Effect};
 
 /// The names of the services that the model covers.
@@ -177,6 +178,7 @@ impl Registry {
             check_read(&before, request, response)?;
         }
 
+        exempts("registration/matches-model", local.is_none());
         let Some(actual) = local.map(|local| Contents::new(local.services(), local.checks())) else { return Ok(()) };
         let after = effect.as_ref().map_or(&before, |effect| &effect.contents);
         let wrong = match reply {
@@ -236,7 +238,8 @@ impl Registry {
         let checks = Contents::new([], local.checks()).checks;
         // These checks may have inherited any status from the catalog before this restart.
         let inherited = std::mem::replace(&mut self.restored, checks.keys().cloned().collect());
-        for (id, Check { status, output, .. }) in checks.into_iter().filter(|(id, _)| !inherited.contains(id)) {
+        let is_own = |id: &String| !exempts("registration/restored-status", inherited.contains(id));
+        for (id, Check { status, output, .. }) in checks.into_iter().filter(|(id, _)| is_own(id)) {
             let is_unknown = status == CRITICAL && (output.is_empty() || output.starts_with("TTL expired"));
             let state = (status, output);
             require!(

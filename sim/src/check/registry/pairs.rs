@@ -8,6 +8,7 @@ use super::contents::{Contents, Effect};
 use super::{Registry, difference, fits};
 use crate::check::CheckOutcome;
 use crate::require;
+use crate::world::tally::exempts;
 
 /// Two changes that were sent together.
 #[derive(Debug)]
@@ -76,9 +77,11 @@ impl Registry {
         pair.replies[position] =
             Some(reply).filter(|reply| !matches!(reply, Err(Error::DiskFull | Error::ShuttingDown)));
         pair.open -= 1;
-        let ended = self.pair.take_if(|pair| pair.open == 0);
-        let Some((Pair { before, requests, replies: [Some(first), Some(second)], .. }, local)) = ended.zip(local)
-        else {
+        let Some(Pair { before, requests, replies, .. }) = self.pair.take_if(|pair| pair.open == 0) else {
+            return Ok(());
+        };
+        let ([Some(first), Some(second)], Some(local)) = (replies, local) else {
+            exempts("registration/overlaps-take-turns", true);
             return Ok(());
         };
 

@@ -40,11 +40,11 @@ pub(crate) struct Replies {
 }
 
 /// Returns whether this datacenter's model determines the reply to a call.
-pub(super) fn is_modeled(world: &World, call: &OpenCall) -> bool {
+pub(super) fn is_modeled(world: &World, call: &OpenCall, rule: &str) -> bool {
     let here = &world.hosts[call.host].config.datacenter;
     !call.is_hostile
         && call.call.datacenter.as_ref().is_none_or(|name| name == here)
-        && !world.record.model.latest().is_incomplete
+        && !exempts(rule, world.record.model.latest().is_incomplete)
 }
 
 /// Records that a client has seen the state at `index`, unless its call was a stale read.
@@ -73,12 +73,13 @@ fn localized<'a>(request: &'a Request, node: &str) -> Cow<'a, Request> {
 
 /// Returns whether a transaction may have failed during authorization, which the access checker judges. For a restricted
 /// token, authorization also reports unknown verbs and missing rows of the catalog.
-fn is_denied(world: &World, call: &OpenCall, reply: &Reply) -> bool {
+fn is_denied(world: &World, call: &OpenCall, reply: &Reply, rule: &str) -> bool {
     let (Request::Txn(request), Ok(Response::Txn(outcome))) = (&call.call.request, reply) else { return false };
     outcome.faults.iter().any(|fault| {
         let is_on_catalog = matches!(request.ops.get(fault.op), Some(txn::Op::Catalog(_)));
-        let is_restricted = !sees_everything(world, call) || world.may_miss_primary_since(call.invoked);
-        fault.what.contains("Permission denied") || is_on_catalog && is_restricted
+        let is_restricted =
+            || !sees_everything(world, call) || exempts(rule, world.may_miss_primary_since(call.invoked));
+        fault.what.contains("Permission denied") || is_on_catalog && is_restricted()
     })
 }
 
@@ -257,7 +258,9 @@ impl Checker for Replies {
         self.handle_call(world, id, call)?;
         let request = &call.call.request;
         let Answer::Reply(reply) = answer else { return Ok(()) };
-        if !is_modeled(world, call) {
+        let rule =
+            if request.read_options().is_some() { "reply/read-matches-model" } else { "reply/write-matches-model" };
+        if !is_modeled(world, call, rule) {
             return Ok(());
         }
         validity::check(request, &world.hosts[call.host].config.limits, reply)?;
@@ -272,7 +275,7 @@ impl Checker for Replies {
             self.refused.extend(writers(request));
         }
         match request.read_options() {
-            _ if is_denied(world, call, reply) => Ok(()),
+            _ if is_denied(world, call, reply, rule) => Ok(()),
             Some(_) if sees_everything(world, call) => check_read(world, call, reply),
             None if depends_on_store(request, reply) => check_write(world, call, reply),
             _ => Ok(()),

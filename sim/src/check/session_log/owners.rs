@@ -10,6 +10,7 @@ use lictor_core::id::{PeerId, SessionId};
 use crate::check::CheckOutcome;
 use crate::require;
 use crate::world::kernel::{Answer, OpenCall, World};
+use crate::world::tally::exempts;
 
 /// The sessions that clients have asked to destroy, in any datacenter.
 #[derive(Debug, Default)]
@@ -75,7 +76,8 @@ impl Owners {
         let is_down = || world.agents().all(|(host, _)| world.hosts[host].config.id != *agent);
         let is_taken = self.claimed.contains(name) && is_down();
         require!(
-            world.record.shared.lock::<Requested>().0.contains(&id) || is_taken || has_kept_name(world, name, *agent),
+            world.record.shared.lock::<Requested>().0.contains(&id)
+                || exempts("session/stays-with-its-agent", is_taken || has_kept_name(world, name, *agent)),
             "session/stays-with-its-agent",
             [Subject::session(id)],
             "session {id} was destroyed, although no client asked for that and no other agent has taken its node's name"

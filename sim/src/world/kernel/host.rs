@@ -166,10 +166,11 @@ pub(crate) struct Work {
 
 /// The frames and gossip packets that a host has sent or received.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Traffic {
-    pub(crate) messages: u64,
+pub struct Traffic {
+    /// The number of frames and packets.
+    pub messages: u64,
     /// The total size of the frames and packets, excluding transport headers.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
 }
 
 impl Traffic {
@@ -201,7 +202,7 @@ impl LoggedWrite {
 
 /// Returns a server's ID. Servers are numbered from 0 in order of creation. Initially, each server has the same number
 /// as its host.
-pub(crate) fn peer(server: usize) -> PeerId {
+pub fn peer(server: usize) -> PeerId {
     peer_in(0, server)
 }
 
@@ -211,19 +212,19 @@ fn peer_in(datacenter: usize, server: usize) -> PeerId {
 }
 
 /// Returns the number of the server that has this ID. The number is relative to the server's datacenter.
-pub(crate) fn server_of(peer: PeerId) -> usize {
+pub fn server_of(peer: PeerId) -> usize {
     usize::try_from(peer.0.as_u128() & 0xffff_ffff).expect("the server number should fit in a usize") - 1
 }
 
 /// Returns a host's address after `moves` address changes.
-pub(crate) fn address(host: usize, moves: u8) -> SocketAddr {
+pub fn address(host: usize, moves: u8) -> SocketAddr {
     let [high, low] = u16::try_from(host + 1).expect("the host number should fit in a u16").to_be_bytes();
     SocketAddr::from(([10, moves, high, low], 8300))
 }
 
 /// Extracts the host number from an address. This works for a host's current and former addresses. Does not check that
 /// the host exists.
-pub(crate) fn host_at(address: SocketAddr) -> Option<usize> {
+pub fn host_at(address: SocketAddr) -> Option<usize> {
     match address.ip() {
         // A cluster for external clients may use any /24 network of loopback addresses.
         IpAddr::V4(ip) if ip.is_loopback() => usize::from(ip.octets()[3]).checked_sub(1),
@@ -243,6 +244,11 @@ impl Plan {
 }
 
 impl Host {
+    /// Returns whether a file task may be unfinished, or its completion may still be in the agent's inbox.
+    pub(crate) fn awaits_disk(&self) -> bool {
+        self.disk.has_jobs() || !self.inbox.is_empty()
+    }
+
     /// Returns whether the agent is shutting down gracefully, which ends its jobs.
     pub(crate) fn is_stopping(&self) -> bool {
         self.leaving.is_some() || self.is_stepping_down

@@ -97,6 +97,11 @@ impl Record {
         self.committed_at[index.0 as usize - 1]
     }
 
+    /// Returns when the latest restore was committed.
+    pub(crate) fn restored_at(&self) -> Option<Instant> {
+        self.model.restores().last().map(|index| self.committed_at(*index))
+    }
+
     /// Returns the ID of the next operation in the history. A put derives its value from this ID.
     pub(crate) fn next_op(&self) -> OpId {
         self.history.len()
