@@ -41,7 +41,10 @@ impl Interest {
             StoreQuery::Kv(Request::List { prefix, .. } | Request::Keys { prefix, .. }) => {
                 Some(Self::Prefix(prefix.clone()))
             }
-            StoreQuery::Kv(write) if !write.is_read() => None,
+            StoreQuery::Kv(write) => {
+                debug_assert!(!write.is_read(), "a read needs an interest, or its blocking queries never wake");
+                None
+            }
             query => Topic::of(query).map(Self::Topic),
         }
     }

@@ -34,7 +34,16 @@ pub(super) fn needs_fresh_id(request: &Request) -> bool {
     match request {
         Request::Set(wanted) => wanted.id.is_empty(),
         Request::Clone { .. } | Request::Change(_) => true,
-        _ => false,
+        Request::Destroy { .. }
+        | Request::Info { .. }
+        | Request::Resolve { .. }
+        | Request::List { .. }
+        | Request::Query { .. }
+        | Request::Changes { .. }
+        | Request::Auth(_)
+        | Request::Permit(_)
+        | Request::Hold(_)
+        | Request::Replication => false,
     }
 }
 
