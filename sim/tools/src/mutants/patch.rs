@@ -92,9 +92,13 @@ mod tests {
         }
     }
 
+    fn root() -> &'static Path {
+        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+    }
+
     #[test]
     fn every_patch_has_a_header() {
-        let all = read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("mutants")).unwrap();
+        let all = read_all(&root().join("sim/mutants")).unwrap();
         assert!(all.len() >= 40, "{} bugs", all.len());
     }
 
@@ -103,10 +107,9 @@ mod tests {
         if !lictor_tests::require_program("git") {
             return;
         }
-        let simulator = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut git = Command::new("git");
-        git.current_dir(simulator.parent().unwrap()).args(["apply", "--check"]);
-        git.args(read_all(&simulator.join("mutants")).unwrap().iter().map(|mutant| &mutant.path));
+        git.current_dir(root()).args(["apply", "--check"]);
+        git.args(read_all(&root().join("sim/mutants")).unwrap().iter().map(|mutant| &mutant.path));
         let output = git.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
