@@ -12,7 +12,7 @@ const PAGE: &str = "../../docs/reference/http.md";
 const DESCRIPTION: &str = "../../docs/reference/openapi.json";
 
 /// The marker line in the reference page. The tables of routes begin after this line.
-const MARK: &str = "<!-- From http/api/src/routes.rs, by LICTOR_WRITE=1 .ci/quick api reference -->\n";
+const MARK: &str = "<!-- From http/types/src/routes.rs, by LICTOR_WRITE=1 .ci/quick api reference -->\n";
 /// The marker line that follows the tables of routes.
 const END: &str = "\n<!-- End of the generated tables -->\n";
 
