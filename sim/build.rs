@@ -1,8 +1,9 @@
-//! Records the git commit of a release build for `src/commands/revision.rs`. `lictor-madsim` links to this file.
+//! Records the git commit of a release build for `src/commands/revision.rs`, and lists the checkers' rules for
+//! `src/plans/coverage.rs`. `lictor-madsim` links to this file.
 //!
 //! The script does not depend on git's files, because each of its runs rebuilds the library.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
@@ -44,7 +45,24 @@ fn main() -> io::Result<()> {
         Some(path) => format!(r#"include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/", {path:?}))"#),
         None => "&[]".to_owned(),
     };
-    fs::write(Path::new(&env::var("OUT_DIR").map_err(io::Error::other)?).join("reflog.rs"), reflog)
+    let folder = PathBuf::from(env::var("OUT_DIR").map_err(io::Error::other)?);
+    if env::var("CARGO_PKG_NAME").as_deref() == Ok("lictor-sim") {
+        println!("cargo::rerun-if-changed=src/check");
+        fs::write(folder.join("rules.txt"), rules_in(Path::new("src/check"))?)?;
+    }
+    fs::write(folder.join("reflog.rs"), reflog)
+}
+
+/// Returns the rules that the uses of `require!` in a file or folder name with a literal, one per line.
+fn rules_in(path: &Path) -> io::Result<String> {
+    if path.is_dir() {
+        return fs::read_dir(path)?.map(|entry| rules_in(&entry?.path())).collect();
+    }
+    let code: String = String::from_utf8_lossy(&fs::read(path)?).split_whitespace().collect();
+    // The rule is the argument before the list of subjects.
+    let heads = code.split("require!(").skip(1).filter_map(|arguments| Some(arguments.split_once(",[")?.0));
+    let rules = heads.filter_map(|head| head.strip_suffix('"')?.rsplit('"').next());
+    Ok(rules.flat_map(|rule| [rule, "\n"]).collect())
 }
 
 /// Returns the commit that `cargo package` recorded, or `None` if this is not a packaged crate.

@@ -48,12 +48,12 @@ jobs:
       - name: Build both simulators, and run seeds for an hour
         timeout-minutes: 120
         env:
-          SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
+          SHARD: ${{ matrix.shard }}
           LICTOR_REVISION: ${{ github.sha }}
-        # All shards and attempts of a run share one range of seeds.
+        # Each shard has its own range, because only consecutive seeds are expected to check all rules.
         run: |
           mkdir -p target
-          .ci/soak 60 "$((GITHUB_RUN_NUMBER * 10000000))" --shard "$SHARD" --save-failures target/failures 2>&1 |
+          .ci/soak 60 "$((GITHUB_RUN_NUMBER * 10000000 + SHARD * 1000000))" --save-failures target/failures 2>&1 |
             tee target/swarm.log
       - uses: actions/upload-artifact@v6
         if: failure()

@@ -10,16 +10,15 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use lictor_sim::coverage::{missing, unreached};
+use lictor_sim::coverage::{LONG_SWARM, missing, unreached};
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::stats::Stats;
-use lictor_sim::swarm::{Options, Summary, Template, swarm};
+use lictor_sim::swarm::{Options, Summary, Template, processors, swarm};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
 use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
 use crate::swarm_results::{Batch, SharedResults};
-use crate::workspace::processors;
 use crate::{json_output, summary};
 
 /// The duration of a swarm without `--seeds` and `--for`.
@@ -68,7 +67,8 @@ pub(crate) struct SwarmArgs {
     /// the event traces
     #[arg(long)]
     check_determinism: bool,
-    /// Fail unless the runs together exercise every fault and operation that the scenario is expected to cover
+    /// Fail unless the runs together exercise every fault, operation and rule that the scenario is expected to cover.
+    /// An unsharded swarm of at least 3,000 seeds of `mixed` always does so
     #[arg(long)]
     all_exercised: bool,
     /// Like `--all-exercised`, but skip the remaining seeds once everything has been exercised
@@ -137,6 +137,14 @@ impl Source {
             Self::Scenario(scenario, size) => Ok(Case::drawn(seed, *scenario, *size)),
             Self::File(template) => Case::reseeded(template, seed),
         }
+    }
+
+    /// Returns whether `runs` seeds must have checked every expected rule. A shard or a fixed size may lack some of the
+    /// worlds of `mixed`.
+    fn is_long(&self, shard: Shard, runs: u64) -> bool {
+        let is_mixed =
+            matches!(self, Self::Scenario(name, size) if name.to_string() == "mixed" && *size == Size::default());
+        is_mixed && shard.count.get() == 1 && runs >= LONG_SWARM
     }
 
     /// Returns the command-line options that select this source.
@@ -229,7 +237,7 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         });
         let (summary, elapsed) = run_seeds(args, source, &seeds, time_limit, &results);
         time_left = time_left.map(|left| left.saturating_sub(elapsed));
-        let mut problems = problems(args, source.scenario(), &summary);
+        let mut problems = problems(args, source, &summary);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
 
         // The lock keeps Ctrl-C from printing the same totals.
@@ -347,13 +355,13 @@ fn run_seeds(
 }
 
 /// Returns the reasons why the scenario failed, or an empty list if it passed.
-fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<String> {
+fn problems(args: &SwarmArgs, source: &Source, summary: &Summary) -> Vec<String> {
     if !summary.failures.is_empty() {
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
         return vec![format!("{} failed; failing seeds: {}", seeds.len(), seeds.join(", "))];
     }
-    let missing =
-        if args.all_exercised || args.until_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
+    let is_strict = args.all_exercised || args.until_exercised || source.is_long(args.shard, summary.stats.runs);
+    let missing = if is_strict { missing(source.scenario(), &summary.stats) } else { Vec::new() };
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
 }
 
@@ -376,5 +384,37 @@ fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), 
     match case.shrink(args.jobs.unwrap_or_else(processors), plan_commands::SHRINK_TIME, args.output.as_deref())? {
         Some((smallest, failure)) => smallest.report(&failure, picture),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    /// Returns the problems of a swarm whose `runs` seeds have checked only one rule.
+    fn problems_after(options: &str, runs: u64) -> String {
+        let matches =
+            SwarmArgs::augment_args(Command::new("swarm").no_binary_name(true)).get_matches_from(options.split(' '));
+        let args = SwarmArgs::from_arg_matches(&matches).unwrap();
+        let mut summary = Summary::default();
+        summary.stats.runs = runs;
+        summary.stats.rules.entry("registration/visible".to_owned()).or_default().exempted = 7;
+        summary.stats.rules.entry("promise/read".to_owned()).or_default().checked = 1;
+        problems(&args, &args.sources().unwrap()[0], &summary).concat()
+    }
+
+    #[test]
+    fn long_swarm_names_its_unchecked_rules() {
+        for problems in [problems_after("--scenario mixed", LONG_SWARM), problems_after("--all-exercised", 1)] {
+            assert!(problems.contains("rule registration/visible (never checked, exemptions: 7)"), "{problems}");
+            assert!(problems.contains("rule promise/lease (never checked, exemptions: 0)"), "{problems}");
+            assert!(!problems.contains("promise/read"), "{problems}");
+        }
+        assert_eq!(problems_after("--scenario mixed", LONG_SWARM - 1), "");
+        for options in ["--scenario kv", "--shard 1/4", "--agents 0", "--acl"] {
+            assert_eq!(problems_after(options, LONG_SWARM), "", "{options}");
+        }
     }
 }

@@ -1,7 +1,9 @@
-//! Defines the coverage requirements of each scenario. These are faults, operations and code paths, each of which must
-//! occur in at least one run.
+//! Defines the coverage requirements of each scenario. These are faults, operations, code paths and checks of rules,
+//! each of which must occur in at least one run.
 //!
 //! A checker proves nothing if its cases never occur, so `lictor-sim swarm` can enforce these requirements.
+
+use std::collections::BTreeSet;
 
 use lictor_core::reach;
 
@@ -24,6 +26,23 @@ const NOT_SIMULATED: [(&str, &str); 2] = [
     ("agent::Request::SetLogLevel", "only the runtime sends it"),
 ];
 
+/// The checkers' rules, one per line. The build script finds them in the source.
+const RULES: &str = include_str!(concat!(env!("OUT_DIR"), "/rules.txt"));
+
+/// The rules that fewer than about 1 in 60 seeds of `mixed` check, or prefixes of their names. A swarm may miss them.
+const RARE_RULES: &str = "
+    access/report- budget/replies-sent-once bystander/leaves-stale-server bystander/staleness-reported
+    calls/current-server-used casualty/agent-named casualty/node-removed casualty/session-follows-machine catch-up/
+    checks/stored-once-there-is-space disk/deleted-files-rewritten disk/no-false-loss disk/rot-is-not-torn
+    dns/survives-paused-datacenter exec/stream-lasts fast-path/leader-can-write fast-path/no-error-with-leader
+    fast-path/succession identity/pools-stay-apart metrics/ paging/blocks-until-change raft/deaf- rate/
+    registration/backoff-ends restore/ scaling/removal-confirmed scaling/successor-promoted shutdown/
+    wan/newcomer-gets-no-requests watch/wakes-without-faults";
+
+/// The number of consecutive seeds of `mixed` that must check every expected rule. They miss a rule with a probability
+/// below one in a million, even if only 1 in 200 seeds checks it.
+pub const LONG_SWARM: u64 = 3_000;
+
 /// Returns the engine's coverage marks (see [`lictor_core::reach`]) that no run in this process has reached. Enum
 /// variants are included only if they are requests, messages or commands.
 #[must_use]
@@ -37,8 +56,20 @@ pub fn unreached() -> Vec<&'static str> {
     missed.filter(counts).collect()
 }
 
+/// Describes the rules that `stats` has no check of, although the checkers name them or a run was exempt from them.
+fn unchecked_rules(stats: &Stats) -> Vec<String> {
+    let rules: BTreeSet<&str> = RULES.lines().chain(stats.rules.keys().map(String::as_str)).collect();
+    let is_expected = |rule: &&str| !RARE_RULES.split_whitespace().any(|rare| rule.starts_with(rare));
+    let describe = |rule: &str| {
+        let count = stats.rules.get(rule).copied().unwrap_or_default();
+        (count.checked == 0).then(|| format!("rule {rule} (never checked, exemptions: {})", count.exempted))
+    };
+    rules.into_iter().filter(is_expected).filter_map(describe).collect()
+}
+
 /// Returns the names of the scenario's required counters that are still zero in `stats`. Covering all counters takes
-/// about 50 seeds, or about 200 seeds for the `members` scenario.
+/// about 50 seeds, or about 200 seeds for the `members` scenario. `mixed` has all features, so its counters are the
+/// checks of the rules, which may take a [long swarm](LONG_SWARM).
 #[must_use]
 pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
     let mut counts: Vec<(&str, Counts)> = vec![("clients", vec![("operations", stats.operations())])];
@@ -48,6 +79,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
     };
     let groups = |titles: &'static [&'static str]| titles.iter().map(|title| (*title, stats.group(title)));
     match scenario.scenario().name {
+        "mixed" if !scenario.forces_access_control() => return unchecked_rules(stats),
         "kv" => {
             counts.push(("clients", vec![("wakes", stats.wakes)]));
             counts.push(("faults", faults(|needs| needs == Needs::Nothing)));
