@@ -23,7 +23,7 @@ use crate::world::kernel::World;
 use crate::world::tally::exempts;
 
 /// The difference in seconds up to which two clocks clearly agree, and from which they clearly disagree.
-const CLOSE_S: u64 = 45;
+pub(super) const CLOSE_S: u64 = 45;
 const FAR_S: u64 = 130;
 
 /// How long an agent may rely on its evidence.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::time::{Duration, Instant};
 
+use crate::check::causes::CLOSE_S;
 use crate::world::kernel::{OpenCall, World};
 
 /// The change of a clock's offset that starts a new period. Smaller changes widen the current one.
@@ -93,6 +94,13 @@ impl Clocks {
     pub(crate) fn earliest(&self, judges: Judges, since: Instant) -> Duration {
         let offset = self.periods(judges, since).map(|period| period.lowest_offset).min();
         offset.unwrap_or_default() + since.since(Instant::ZERO)
+    }
+
+    /// Returns the agents for which a token must have expired before its deletion is due. A leader whose clock may count
+    /// as wrong waits for the other clocks.
+    pub(crate) fn judges_of_deletion(&self, now: Instant) -> Judges {
+        let lead = self.earliest(Judges::Leaders, now).saturating_sub(self.earliest(Judges::All, now));
+        if lead.as_secs() > CLOSE_S { Judges::All } else { Judges::Leaders }
     }
 
     /// Returns the latest wall-clock time that the judges have seen between the simulated times `since` and `now`.

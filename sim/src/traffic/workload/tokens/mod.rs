@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Clients, Habits, Step, Traffic, Turn};
 use super::{Kind, Workload, json, read};
-use crate::check::access::{self, Judges, Ledger, is_refusal, secret_of};
+use crate::check::access::{self, Ledger, is_refusal, secret_of};
 use crate::check::{CheckOutcome, Checker};
 use crate::require;
 use crate::world::kernel::history::{concerns, value_of};
@@ -378,7 +378,8 @@ impl Workload for TokenClients {
             );
         }
 
-        let expired = tables.tokens.values().find(|token| ledger.has_expired(token, Judges::Leaders, world.now()));
+        let judges = ledger.clocks.judges_of_deletion(world.now());
+        let expired = tables.tokens.values().find(|token| ledger.has_expired(token, judges, world.now()));
         require!(expired.is_none(), "token/expired-removed", [], "an expired token has not been deleted: {expired:?}");
         Ok(())
     }
