@@ -54,7 +54,6 @@ enum Command {
 }
 
 /// Runs the command that the process's arguments name.
-#[must_use]
 pub fn main() -> ExitCode {
     out::status(execute(Cli::parse().command).unwrap_or_else(|why| {
         complain!("error: {why}");

@@ -53,7 +53,7 @@ impl Replies {
             match &sent.message {
                 Message::Ack { seq, .. } => check_ack(step, *seq)?,
                 Message::PushPull(state) if !exempts("gossip/full-state", !step.accepts_all()) => {
-                    check_full_state(step, state)?
+                    check_full_state(step, state)?;
                 }
                 _ => {}
             }
