@@ -75,6 +75,14 @@ INTENDED = [
         "A check without a timeout waits 10 s, as in Consul. The shorter default failed healthy services.",
     ),
     Intended(
+        r"GET /v1/openapi\.json.*",
+        r"body\.(paths\./v1/(event/list\.get\.parameters|kv/\{key\}\.get\.responses\.200|session/create\.put\.requestBody)"
+        r"|components\.(headers\.X-Consul-Index|parameters\.flags|schemas\.NewSession)"
+        r"|components\.schemas\.(ServiceUpdate\.(examples|properties\.SetMeta)|JwtConfig\.properties\.\w+Leeway\.anyOf)"
+        r'|.*\.format changes from "uint64"|.*\.ExpirationTime\.description).*',
+        "OpenAPI Generator's clients did not compile, had 32-bit numbers, or lost types and digits.",
+    ),
+    Intended(
         "lictor validate with max_protocol=13",
         "is refused: .*max_protocol.*",
         "Protocol 14 is the oldest that agents speak. Raising the limit silently would prevent the intended rollback.",
