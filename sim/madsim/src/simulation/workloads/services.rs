@@ -3,6 +3,7 @@
 //! - `dns/follows-health`: in a calm period, DNS soon lists a service exactly if its application is healthy. This also
 //!   holds while many other checks of the same agent hang.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -70,9 +71,15 @@ fn http_check(service: &str, timeout: &str) -> Value {
 pub(super) async fn deploy(run: Rc<Run>, mut random: Random) {
     let mut client = Client::new(&run);
     let tcp_check = json!({ "TCP": APPLICATION.to_string(), "Interval": "2s", "Timeout": "2s" });
+    // The agents that have not confirmed the removal of their hanging checks. A restart can bring those checks back.
+    let mut unconfirmed = BTreeSet::new();
     for name in (0..).map(|number| format!("app-{number}")).take_while(|_| !run.is_over()) {
         let agent = &run.agents[any_agent(&run, &mut random)];
         let start = elapsed();
+        let may_return = unconfirmed.contains(&agent.number);
+        if may_return && has_service(&mut client, agent, HANGING).await {
+            deregister(&mut client, agent, HANGING).await;
+        }
         client.insist(agent.number, &registration(&name, &[http_check(&name, "1s"), tcp_check.clone()])).await;
         expect_in_dns(&run, &name, true, start, &mut random).await;
 
@@ -86,29 +93,37 @@ pub(super) async fn deploy(run: Rc<Run>, mut random: Random) {
         for is_healthy in [false, true, false].into_iter().take_while(|_| !run.is_over()) {
             rest(&run, random.millis(0..=3_000)).await;
             // After a restart, an agent does not know which checks are quick.
-            if hangs && agent.started_at.get() > start {
+            if (hangs || may_return) && agent.started_at.get() > start {
                 break;
             }
             run.failing_services.replace((!is_healthy).then(|| name.clone()).into_iter().collect());
             let _crowded = hangs.then(|| agent.hanging_checks.begin());
             expect_in_dns(&run, &name, is_healthy, elapsed(), &mut random).await;
         }
-        if hangs {
-            deregister(&mut client, agent, HANGING).await;
+        if hangs && !deregister(&mut client, agent, HANGING).await {
+            unconfirmed.insert(agent.number);
         }
         deregister(&mut client, agent, &name).await;
     }
 }
 
-/// Removes a service, unless an attempt with an unknown outcome has already done so.
-async fn deregister(client: &mut Client, agent: &Agent, service: &str) {
+/// Removes a service, unless an attempt with an unknown outcome has already done so. Returns whether the first attempt
+/// was answered. Otherwise the agent may have failed to store the removal.
+async fn deregister(client: &mut Client, agent: &Agent, service: &str) -> bool {
     let request = Request::put(format!("/v1/agent/service/deregister/{service}"), "").read_only();
+    let mut is_confirmed = true;
     while client.call(agent.number, &request).await.is_err() {
-        if client.insist(agent.number, &Request::get("/v1/agent/services")).await.json().get(service).is_none() {
-            return;
+        is_confirmed = false;
+        if !has_service(client, agent, service).await {
+            break;
         }
         sleep(Duration::from_millis(500)).await;
     }
+    is_confirmed
+}
+
+async fn has_service(client: &mut Client, agent: &Agent, service: &str) -> bool {
+    client.insist(agent.number, &Request::get("/v1/agent/services")).await.json().get(service).is_some()
 }
 
 /// Asks random agents until DNS lists `service` as expected. The service's health has been constant since `start`.
