@@ -42,7 +42,7 @@ const SHOWN_BYTES: usize = 64;
 type Pair<'q> = (Cow<'q, [u8]>, Cow<'q, [u8]>);
 
 /// The decoded parameters of a query string, in order. If a parameter occurs twice, the first value is used. A pair
-/// with a malformed escape is skipped, and [`check_encoding`](Self::check_encoding) reports it.
+/// with a malformed escape is skipped, and `check_encoding` reports it.
 #[derive(Debug, Default)]
 pub struct Params<'q> {
     pairs: Vec<Pair<'q>>,
