@@ -153,10 +153,11 @@ impl Agent {
             let known = self.authority_of(token).or_else(|| self.calls.tokens.latest(token));
             let is_blind = |authority: &Authority| authorize::is_blind(&self.cx.config, authority);
             let has_lost_token = matches!(&known, Some(Ok(authority)) if is_blind(authority));
-            let proposed_with = open.proposed_with.as_deref().cloned().map(Ok);
+            let proposed_with = open.proposed_with.as_deref().filter(|it| !is_blind(it)).cloned().map(Ok);
             match known.filter(|_| !has_lost_token).or(proposed_with) {
-                // The reply to a settlement would look as if the transaction had found nothing.
-                None if has_lost_token && !outcome.results.is_empty() => {
+                // This server cannot resolve the token of a settlement, or has restarted and forgotten it. A filtered
+                // reply would look as if the transaction had found nothing.
+                None if !outcome.results.is_empty() => {
                     return Err(Error::DatacenterSilent(self.cx.config.acl.datacenter.clone().unwrap_or_default()));
                 }
                 Some(Ok(authority)) => authorize::redact_outcome(&authority, outcome),
