@@ -92,6 +92,15 @@ impl Agent {
         Self::wait_for_startup(Process::agent_of(binary, options), None)
     }
 
+    /// Starts an agent with `command`, without the default options, and waits until it serves HTTP.
+    ///
+    /// # Panics
+    /// Panics with the agent's output if the agent fails to start.
+    #[must_use]
+    pub fn start_exactly(command: Command) -> Self {
+        Self::wait_for_startup(Process::run(command), None)
+    }
+
     /// Waits until the process has printed its HTTP and gossip addresses.
     fn wait_for_startup(process: Process, namespace: Option<Namespace>) -> Self {
         let (address, gossip) = until("the agent serves HTTP", || {

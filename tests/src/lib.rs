@@ -8,6 +8,7 @@ pub mod binary;
 pub mod browser;
 pub mod client;
 pub mod cluster;
+pub mod enrolled;
 pub mod http;
 pub mod installed;
 mod interrupt;
