@@ -21,6 +21,7 @@ mod help;
 mod hint;
 mod info;
 mod join;
+mod join_token;
 mod keygen;
 mod keyring;
 mod kv;
@@ -37,6 +38,7 @@ mod operator;
 mod ready;
 mod rtt;
 mod services;
+mod setup;
 mod snapshot;
 mod status;
 mod table;
@@ -75,11 +77,14 @@ enum Commands {
     Completion(completion::Args),
     Configtest(configtest::Args),
     Dev(dev::Args),
+    Enroll(Box<setup::enroll::Args>),
     Event(event::Args),
     Exec(exec::Args),
     ForceLeave(force_leave::Args),
     Info(info::Args),
+    Init(Box<setup::init::Args>),
     Join(join::Args),
+    JoinToken(join_token::Args),
     Keygen(keygen::Args),
     Keyring(keyring::Args),
     Kv(kv::Args),
@@ -180,11 +185,14 @@ fn execute(definition: Command, path: &[String], args: Vec<OsString>) -> ExitCod
         Commands::Completion(args) => completion::run(&args),
         Commands::Configtest(args) => configtest::run(args),
         Commands::Dev(args) => dev::run(&args),
+        Commands::Enroll(args) => setup::enroll::run(&args),
         Commands::Event(args) => event::run(args),
         Commands::Exec(args) => exec::run(args),
         Commands::ForceLeave(args) => force_leave::run(args),
         Commands::Info(args) => info::run(args),
+        Commands::Init(args) => setup::init::run(&args),
         Commands::Join(args) => join::run(args),
+        Commands::JoinToken(args) => join_token::run(args),
         Commands::Keygen(_) => keygen::run(),
         Commands::Keyring(args) => keyring::run(args),
         Commands::Kv(args) => kv::run(args),

@@ -9,7 +9,11 @@ pub fn random_seed() -> u64 {
 }
 
 /// Returns cryptographically secure random bytes.
-pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
+///
+/// # Panics
+/// Panics if the operating system has no source of randomness.
+#[must_use]
+pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).expect("the operating system should provide random bytes");
     bytes

@@ -103,7 +103,7 @@ pub(crate) fn recover(
         tracing::warn!("{warning}");
     }
     files.repair(&recovered.repairs)?;
-    if recovered.awaits_bootstrap() {
+    if recovered.awaits_bootstrap() && !recovered.founds_alone() {
         tracing::info!("found a snapshot from `lictor snapshot bootstrap`: requests fail until a cluster has its data");
     }
     if server {

@@ -21,7 +21,7 @@ impl Runtime {
     ///
     /// # Errors
     /// Fails if the system is out of resources.
-    pub(super) fn new() -> Result<Self, Error> {
+    pub fn new() -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime =
             runtime.map_err(|error| Error::Unsupported(format!("cannot start the async runtime: {error}")))?;

@@ -2,6 +2,7 @@
 
 /// The title of each group, with its commands in display order.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
+    ("Set up a cluster", &["init", "join-token", "enroll"]),
     ("Run an agent", &["agent", "dev", "validate", "configtest", "reload", "leave"]),
     ("Inspect a cluster", &["status", "ready", "members", "info", "monitor", "rtt"]),
     ("Work with services and data", &["services", "catalog", "maint", "kv", "watch"]),

@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use lictor_archive as archive;
 use lictor_archive::consul::{self, LeftOut};
+use lictor_core::api::snapshot::Origin;
 use lictor_core::snapshot::{Decoder, Snapshot};
 use lictor_core::store::{Candidate, Provenance, Store};
 
@@ -84,10 +85,15 @@ fn open_seekable(name: &OsStr) -> Result<File, CommandError> {
 
 /// Reads and verifies the state in a snapshot file of either format, or in standard input for `-`.
 pub(crate) fn read_store(name: &OsStr) -> Result<Store, CommandError> {
+    read_store_and_origin(name).map(|(store, _)| store)
+}
+
+/// Reads a snapshot like [`read_store`], and also returns the datacenter that saved it, if the file records that.
+pub(crate) fn read_store_and_origin(name: &OsStr) -> Result<(Store, Option<Origin>), CommandError> {
     let loaded = load(&open_seekable(name)?).map_err(|why| {
         CommandError(format!("Error verifying snapshot {}: {why}. Use another copy of the backup.", name.display()))
     })?;
-    Ok(loaded.store)
+    Ok((loaded.store, loaded.provenance.origin))
 }
 
 /// The content of a verified archive.

@@ -97,6 +97,24 @@ pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, S
     Ok(files)
 }
 
+/// Reads a directory like [`read`], as if it also contained the HCL file `name` with this text. The directory need not
+/// exist.
+pub(crate) fn read_with_draft(directory: &Path, name: &str, text: &str) -> Result<Files, String> {
+    let draft = directory.join(name);
+    let mut listed = if directory.exists() { list_files(directory, None, &mut Vec::new())? } else { Vec::new() };
+    listed.push(draft.clone());
+    listed.sort();
+
+    let mut files = Files::default();
+    for file in listed {
+        let name = file.display().to_string();
+        let parsed = if file == draft { parse(&name, text, Format::Hcl)? } else { read_file(&file, None)? };
+        files.add(&name, parsed);
+    }
+    files.spellings.check(&files.config)?;
+    Ok(files)
+}
+
 /// Keeps only the last mention of each file. A file that two options name would otherwise repeat the IDs of its services.
 fn without_repeats(mut files: Vec<PathBuf>) -> Vec<PathBuf> {
     let mut seen = BTreeSet::new();

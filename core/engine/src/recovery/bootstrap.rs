@@ -42,6 +42,9 @@ pub struct Options {
     pub datacenter: Option<String>,
     /// The ID of the datacenter that saved the snapshot. The new cluster regards its snapshots as its own.
     pub saved_by: Option<Uuid>,
+    /// Whether the server founds a cluster of only itself, without a bootstrap setting. The permission ends with the
+    /// file, so the server founds no second cluster after its data is lost.
+    pub founds_alone: bool,
 }
 
 /// The reason why a data directory cannot be bootstrapped. No file has been changed.
@@ -76,6 +79,8 @@ pub(crate) struct Conditions {
     pub(crate) datacenter: Option<String>,
     /// Whether the founder raises the index to its time of day.
     pub(crate) follows_clock: bool,
+    /// Whether the server founds a cluster of only itself.
+    pub(crate) founds_alone: bool,
 }
 
 /// Decodes the metadata of a bootstrap file.
@@ -105,7 +110,11 @@ pub fn prepare<F: Files>(
         .ok_or(Refusal::IndexTooLarge)?;
     let snapshot = SnapshotId { checksum, index: store.visible_index() };
     let header = Header { snapshot, datacenter: options.datacenter_id };
-    let conditions = Conditions { datacenter: options.datacenter, follows_clock: options.min_index.is_none() };
+    let conditions = Conditions {
+        datacenter: options.datacenter,
+        follows_clock: options.min_index.is_none(),
+        founds_alone: options.founds_alone,
+    };
     let meta = [wire::encode(&header), wire::encode(&conditions)].concat();
     let mut encoder = image::Encoder::new(meta.into(), store, CHUNK_BYTES);
     let draft = || format!("{FILE}{UNFINISHED}");
@@ -185,6 +194,12 @@ impl Recovered {
         self.files.get(FILE).is_some_and(|header| !header.is_empty())
     }
 
+    /// Returns whether an unused bootstrap file lets the server [found a cluster alone](Options::founds_alone).
+    #[must_use]
+    pub fn founds_alone(&self) -> bool {
+        self.files.get(FILE).and_then(|meta| decode_meta(meta)).is_some_and(|(_, conditions)| conditions.founds_alone)
+    }
+
     /// Checks that a server of the datacenter `own` may use the bootstrap file.
     pub(super) fn check_bootstrap_datacenter(&self, own: &str) -> Result<(), String> {
         let saved_in = self.files.get(FILE).and_then(|meta| decode_meta(meta)?.1.datacenter);
@@ -210,7 +225,7 @@ mod tests {
     fn header_format_is_stable() {
         let header = Header { snapshot: SnapshotId { checksum: 7, index: Index(9) }, datacenter: None };
         assert_eq!(decode_meta(&[7, 9, 0]), Some((header, Conditions::default())));
-        let conditions = Conditions { datacenter: Some("a".to_owned()), follows_clock: true };
-        assert_eq!(decode_meta(&[7, 9, 0, 1, 1, b'a', 1]), Some((header, conditions)));
+        let conditions = Conditions { datacenter: Some("a".to_owned()), follows_clock: true, founds_alone: true };
+        assert_eq!(decode_meta(&[7, 9, 0, 1, 1, b'a', 1, 1]), Some((header, conditions)));
     }
 }
