@@ -1,0 +1,106 @@
+//! Asks the servers for a renewal, one after another.
+
+use std::net::{IpAddr, SocketAddr};
+
+use lictor_core::api::enrollment::{Fingerprint, Report};
+use lictor_core::enrollment::Issuance;
+
+use super::storage::{fingerprints, role};
+use crate::enrollment::{Application, Purpose, Target, exchange};
+use crate::identity::Identity;
+
+/// One attempt to renew.
+pub(super) struct Round<'a> {
+    pub(super) identity: &'a Identity,
+    pub(super) report: Report,
+    /// The addresses of other servers, in the order in which to ask them.
+    pub(super) others: Vec<String>,
+    /// The addresses of this server. It comes last, because it cannot give itself a missing key.
+    pub(super) own: Vec<String>,
+    pub(super) source: Option<SocketAddr>,
+    /// The IP addresses for the certificate.
+    pub(super) addresses: &'a [IpAddr],
+}
+
+/// The best answer of a round.
+pub(super) struct Answer {
+    /// The answer, with the CA keys from all answers.
+    pub(super) issuance: Issuance,
+    pub(super) server: String,
+    /// Whether this server has answered itself.
+    pub(super) is_own: bool,
+}
+
+/// The reason why a round has brought nothing.
+pub(super) struct Failure {
+    /// Whether the machine must enroll again.
+    pub(super) is_refusal: bool,
+    pub(super) why: String,
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self { is_refusal: false, why }
+    }
+}
+
+impl Round<'_> {
+    /// Asks until a server answers. A server goes on asking while it lacks the key of a CA.
+    pub(super) async fn ask(&self) -> Result<Answer, Failure> {
+        let credentials = self.identity.credentials();
+        let application = Application {
+            name: &credentials.name,
+            key: self.identity.key(),
+            dns_names: Vec::new(),
+            addresses: self.addresses.to_vec(),
+            purpose: Purpose::Renew { role: role(credentials.is_server), report: self.report.clone() },
+        };
+        let mut best: Option<Answer> = None;
+        let mut reasons = Vec::new();
+        let mut has_met_other_ca = false;
+        let mut has_met_own_ca = false;
+        for server in self.others.iter().chain(&self.own) {
+            let is_own = self.own.contains(server);
+            let target = Target {
+                datacenter: credentials.datacenter.clone(),
+                domain: credentials.domain.clone(),
+                servers: vec![server.clone()],
+                pins: fingerprints(&credentials),
+                source: self.source,
+            };
+            match exchange(&target, &application).await {
+                Ok(mut issuance) if issuance.is_from_leader => {
+                    issuance.ca_keys.extend(best.take().into_iter().flat_map(|answer| answer.issuance.ca_keys));
+                    let is_complete = !credentials.is_server || self.has_all_keys(&issuance);
+                    best = Some(Answer { issuance, server: server.clone(), is_own });
+                    if is_complete {
+                        break;
+                    }
+                }
+                // A server that has missed a rotation still finds itself in its own outdated store.
+                Ok(_) if best.is_some() || (is_own && has_met_other_ca && !has_met_own_ca) => break,
+                // Each further server would wait for the leader too.
+                Ok(issuance) => return Ok(Answer { issuance, server: server.clone(), is_own }),
+                Err(error) if error.is_unknown_machine() => {
+                    return Err(Failure { is_refusal: true, why: error.to_string() });
+                }
+                Err(error) => {
+                    has_met_other_ca |= error.is_other_cluster();
+                    has_met_own_ca |= !is_own && error.has_verified_server();
+                    reasons.push(error.to_string());
+                }
+            }
+        }
+
+        reasons.sort();
+        let why = if reasons.is_empty() { "no server is known: set retry_join".to_owned() } else { reasons.join("; ") };
+        best.ok_or(Failure { is_refusal: has_met_other_ca && !has_met_own_ca, why })
+    }
+
+    fn has_all_keys(&self, issuance: &Issuance) -> bool {
+        issuance.authorities.iter().all(|certificate| {
+            self.report.keys.contains(&Fingerprint::from_der(certificate))
+                || issuance.ca_keys.iter().any(|ca| ca.certificate == *certificate)
+        })
+    }
+}

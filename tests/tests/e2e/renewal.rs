@@ -1,0 +1,184 @@
+//! Agents that enroll by themselves, and that recover their certificates, keyrings and tokens by renewing.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use lictor_core::api::enrollment::Role;
+use lictor_runtime::identity::Folder;
+use lictor_runtime::tls::{ClusterAuthority, Holder};
+use lictor_tests::agent::{Process, Signal};
+use lictor_tests::enrolled::{Machine, Node, Site};
+use lictor_tests::until;
+
+const NEW_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+
+/// Returns the command for an agent without configuration files.
+fn bare_agent(machine: &Machine, join_token: &str) -> Command {
+    let mut command = machine.command(&["agent"]);
+    command.args(machine.options()).env("LICTOR_JOIN_TOKEN", join_token);
+    command
+}
+
+/// Kills the agent, so that it does not leave.
+fn kill(node: Node) -> Machine {
+    node.agent.end(Signal::KILL);
+    node.machine
+}
+
+fn wait_for_write(node: &Node) {
+    until("a write succeeds", || (node.ask("PUT", "/v1/kv/a", "b").status == 200).then_some(()));
+}
+
+fn wait_for_member(asked: &Node, name: &str, status: &str) {
+    until(&format!("{name} is {status}"), || {
+        let members = asked.run(&["members"]).stdout;
+        members.lines().any(|line| line.starts_with(name) && line.contains(status)).then_some(())
+    });
+}
+
+fn three_servers(site: &Site) -> [Node; 3] {
+    let s1 = site.found("s1");
+    s1.run(&["operator", "autopilot", "set-config", "-server-stabilization-time=1s"]).success();
+    let join_token = s1.join_token(&["-server", "-uses=2"]);
+    let [s2, s3] = ["s2", "s3"].map(|name| {
+        let machine = site.machine(name);
+        machine.start_by(bare_agent(&machine, &join_token), &s1.token)
+    });
+    s1.wait_for_voters(&["s1", "s2", "s3"]);
+    [s1, s2, s3]
+}
+
+/// Starts an agent that has enrolled before, without a join token.
+fn start_again(machine: &Machine, token: &str) -> Node {
+    machine.start_by(bare_agent(machine, ""), token)
+}
+
+/// Replaces a stopped machine's certificate with an expired one from the CA of `server`.
+fn expire(machine: &Machine, server: &Machine) {
+    let authority = ClusterAuthority::new(&Folder::new(&server.data_dir()).ca_keys().unwrap()[0]).unwrap();
+    let folder = Folder::new(&machine.data_dir());
+    let key = folder.open_key().unwrap();
+    let mut credentials = folder.load().unwrap().unwrap();
+    let holder = Holder {
+        name: &machine.name,
+        role: if credentials.is_server { Role::Server } else { Role::Client },
+        public_key: key.public_key_raw(),
+        datacenter: "dc1",
+        domain: "consul",
+        dns_names: &[],
+        addresses: &[],
+    };
+    credentials.chain = authority.certify(&holder, Duration::ZERO).unwrap();
+    folder.save(&credentials).unwrap();
+}
+
+fn wait_for_full_lifetime(machine: &Machine) {
+    until(&format!("{} has a certificate for days", machine.name), || {
+        let credentials = Folder::new(&machine.data_dir()).load().unwrap()?;
+        (credentials.time_left() > Duration::from_hours(6 * 24)).then_some(())
+    });
+}
+
+#[test]
+fn agent_waits_for_the_servers_enrolls_and_stays_protected_without_its_join_token() {
+    let site = Site::new();
+    let s1 = site.found("s1");
+    let token = s1.token.clone();
+    let join_token = s1.join_token(&[]);
+    let s1 = kill(s1);
+
+    let c1 = site.machine("c1");
+    let waiting = Process::run(bare_agent(&c1, &join_token));
+    waiting.wait_for_output("Cannot enroll yet");
+    let s1 = s1.start(&token);
+    wait_for_member(&s1, "c1", "alive");
+    assert!(!waiting.output().contains(&join_token));
+    drop(waiting);
+
+    let c1 = start_again(&c1, &token);
+    c1.run(&["reload"]).success();
+    wait_for_write(&c1);
+    assert_eq!(c1.agent.ask("PUT", "/v1/kv/a", b"b").status, 403);
+
+    let mut late = Process::run(bare_agent(&site.machine("c2"), &join_token));
+    late.wait_for_output("used up");
+    assert!(!late.wait().success());
+}
+
+#[test]
+fn cluster_recovers_after_all_certificates_have_expired() {
+    let site = Site::new();
+    let [s1, s2, s3] = three_servers(&site);
+    let token = s1.token.clone();
+    let c1 = site.join("c1", &s1.join_token(&[]), &s1);
+    let machines = [s1, s2, s3, c1].map(kill);
+    for machine in &machines {
+        expire(machine, &machines[0]);
+    }
+
+    let nodes = machines.each_ref().map(|machine| start_again(machine, &token));
+    wait_for_write(&nodes[3]);
+    machines.iter().for_each(wait_for_full_lifetime);
+}
+
+#[test]
+fn server_and_client_agent_that_missed_a_gossip_key_rotation_rejoin() {
+    let site = Site::new();
+    let [s1, _s2, s3] = three_servers(&site);
+    let c1 = site.join("c1", &s1.join_token(&[]), &s1);
+    let keyring = |machine: &Machine| -> Vec<String> {
+        serde_json::from_slice(&fs::read(machine.data_dir().join("serf/local.keyring")).unwrap()).unwrap()
+    };
+    let old_key = keyring(&s1.machine).remove(0);
+    let absent = [s3, c1].map(kill);
+    for machine in &absent {
+        wait_for_member(&s1, &machine.name, "failed");
+    }
+    for step in [format!("-install={NEW_KEY}"), format!("-use={NEW_KEY}"), format!("-remove={old_key}")] {
+        s1.run(&["keyring", &step]).success();
+    }
+
+    let _returned = absent.each_ref().map(|machine| start_again(machine, &s1.token));
+    for machine in &absent {
+        wait_for_member(&s1, &machine.name, "alive");
+        until("the new keyring is stored", || (keyring(machine) == [NEW_KEY]).then_some(()));
+    }
+    assert_eq!(keyring(&s1.machine), [NEW_KEY]);
+}
+
+#[test]
+fn forgotten_agent_says_so_and_enrolls_again_with_its_services() {
+    let site = Site::new();
+    let s1 = site.found("s1");
+    let c1 = site.join("c1", &s1.join_token(&[]), &s1);
+    assert_eq!(c1.ask("PUT", "/v1/agent/service/register", r#"{"Name": "web"}"#).status, 200);
+    let c1 = kill(c1);
+    wait_for_member(&s1, "c1", "failed");
+    s1.run(&["force-leave", "-prune", "c1"]).success();
+    until("the record is gone", || (!s1.run(&["join-token", "machines"]).success().contains("c1")).then_some(()));
+
+    let refused = c1.start(&s1.token);
+    refused.agent.wait_for_output("must enroll again");
+    until("status warns", || s1.run(&["status"]).stdout.contains("must enroll again").then_some(()));
+    drop(refused);
+
+    let c1 = c1.start_by(bare_agent(&c1, &s1.join_token(&[])), &s1.token);
+    c1.agent.wait_for_output("Enrolled c1 as a client agent");
+    until("the service is in the catalog", || {
+        let instances = s1.ask("GET", "/v1/catalog/service/web", "").json();
+        (instances[0]["Node"] == "c1").then_some(())
+    });
+}
+
+#[test]
+fn deleted_agent_token_is_replaced_without_a_restart() {
+    let site = Site::new();
+    let s1 = site.found("s1");
+    let agent_token = || Folder::new(&s1.machine.data_dir()).load().unwrap().unwrap().agent_token;
+    let read_self = |secret: &str| s1.agent.get(&format!("/v1/acl/token/self?token={secret}"));
+    let accessor = read_self(&agent_token()).json()["AccessorID"].as_str().unwrap().to_owned();
+    assert_eq!(s1.ask("DELETE", &format!("/v1/acl/token/{accessor}"), "").status, 200);
+
+    until("the agent has a valid token", || (read_self(&agent_token()).status == 200).then_some(()));
+}
