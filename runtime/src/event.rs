@@ -3,7 +3,9 @@
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
+use lictor_core::agent::Agent;
 use lictor_core::api::{Completion, Submission};
+use lictor_core::gossip::{Gossip, Key};
 use lictor_core::id::{CallId, WriteSeq};
 use lictor_core::io::Input;
 use lictor_core::status::{Condition, Inspection};
@@ -13,6 +15,20 @@ use crate::statistics::Statistics;
 
 /// The channel for a call's reply.
 pub(crate) type ReplySender = oneshot::Sender<Completion>;
+
+/// The gossip keys of both pools, each with the primary key first.
+#[derive(Debug)]
+pub(crate) struct Keyrings {
+    pub(crate) lan: Vec<Key>,
+    pub(crate) wan: Vec<Key>,
+}
+
+impl Keyrings {
+    pub(crate) fn from_agent(agent: &Agent) -> Self {
+        let keys = |pool: &Gossip| pool.encryption().map_or_default(|encryption| encryption.keyring.keys().to_vec());
+        Self { lan: keys(agent.gossip()), wan: agent.wan().map_or_default(keys) }
+    }
+}
 
 /// An event for the agent's thread.
 #[derive(Debug)]
@@ -31,6 +47,8 @@ pub(crate) enum Event {
     Input(Input),
     /// A request for statistics, with the channel for the response.
     Statistics(oneshot::Sender<Statistics>),
+    /// A request for the current gossip keys, with the channel for the response.
+    Keyrings(oneshot::Sender<Keyrings>),
     /// An inspection, with the channel for the resulting conditions.
     Inspection(Box<Inspection>, oneshot::Sender<Vec<Condition>>),
     /// A signal that makes the agent's thread recompute how long to sleep. Other threads can also run the agent, and

@@ -3,16 +3,19 @@
 //! Settings with which no requests would be recorded prevent the agent from starting. A failure to open the file does
 //! not: it is handled like a failure to write to it.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use lictor_api::audit::{Backlog, Health};
+use lictor_api::audit::{Backlog, Entry, Health};
+use lictor_core::api::{Call, Reply};
 use lictor_core::time::Instant;
 use lictor_core::view::View;
 use lictor_runtime::Handle;
+use lictor_runtime::enrollment::AuditTrail;
 use serde_json::{Map, Value, json};
 use tracing::{error, info, warn};
 
@@ -349,6 +352,17 @@ impl lictor_http::AuditSink for AuditLog {
     fn append(&self, line: String) {
         self.backlog().push(SystemTime::now(), line);
         self.queued.notify_one();
+    }
+}
+
+impl AuditTrail for AuditLog {
+    fn refuses_writes(&self) -> bool {
+        lictor_http::AuditSink::refuses_writes(self)
+    }
+
+    fn record(&self, source: SocketAddr, call: &Call, reply: &Reply) {
+        let entry = Entry::from_entrance(SystemTime::now(), source.to_string(), call, reply);
+        lictor_http::AuditSink::append(self, entry.line(&self.agent.view().config().name));
     }
 }
 

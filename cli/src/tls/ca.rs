@@ -1,6 +1,7 @@
 //! `lictor tls ca create`: creates a certificate authority (CA).
 
-use rcgen::{BasicConstraints, GeneralSubtree, IsCa, KeyUsagePurpose, NameConstraints, SanType};
+use lictor_runtime::tls::{authority_name, sign_authority};
+use rcgen::{GeneralSubtree, NameConstraints, SanType};
 
 use super::{dns_name, files, parameters};
 use crate::error::CommandError;
@@ -53,8 +54,7 @@ pub(super) fn create(args: &Args) -> Result<(), CommandError> {
 fn make(args: &Args) -> Result<(String, String), String> {
     let failed = |error: rcgen::Error| format!("cannot create the CA: {error}");
     let name = match &*args.common_name {
-        // The random suffix keeps the names of different CAs distinct.
-        "" => format!("Lictor Agent CA {:016x}", lictor_runtime::random_seed()),
+        "" => authority_name(),
         name => name.to_owned(),
     };
     let mut parameters = parameters(name, args.days)?;
@@ -63,11 +63,7 @@ fn make(args: &Args) -> Result<(String, String), String> {
         let uri = format!("spiffe://{}.{}", dns_name("cluster-id", &args.cluster_id)?, args.domain);
         parameters.subject_alt_names.push(SanType::URI(uri.try_into().map_err(failed)?));
     }
-    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    parameters.key_usages =
-        vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-    let key = lictor_runtime::tls::generate_key().map_err(failed)?;
-    let certificate = parameters.self_signed(&key).map_err(failed)?;
+    let (certificate, key) = sign_authority(parameters).map_err(failed)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }
 

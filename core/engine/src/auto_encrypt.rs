@@ -72,6 +72,17 @@ impl Names {
         };
         Ok(Self { dns: dns.iter().map(checked).collect::<Result<_, _>>()?, ips: ips.to_vec() })
     }
+
+    /// Adds `role_name`, such as `client.dc1.consul`, and the names of the loopback interface.
+    pub(crate) fn with_defaults(mut self, role_name: &str) -> Self {
+        self.dns.extend([normalize(role_name), "localhost".to_owned()]);
+        self.ips.extend([IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)]);
+        self.dns.sort();
+        self.dns.dedup();
+        self.ips.sort();
+        self.ips.dedup();
+        self
+    }
 }
 
 fn normalize(name: &str) -> String {
@@ -146,14 +157,8 @@ impl CertificateRequest {
     /// # Errors
     /// Fails in the same cases as [`Names::new`].
     pub fn names(&self, datacenter: &str, domain: &str) -> Result<Names, String> {
-        let mut names = Names::new(&self.wanted.dns, &self.wanted.ips, domain)?;
-        names.dns.extend([normalize(&format!("client.{datacenter}.{domain}")), "localhost".to_owned()]);
-        names.ips.extend([IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)]);
-        names.dns.sort();
-        names.dns.dedup();
-        names.ips.sort();
-        names.ips.dedup();
-        Ok(names)
+        let names = Names::new(&self.wanted.dns, &self.wanted.ips, domain)?;
+        Ok(names.with_defaults(&format!("client.{datacenter}.{domain}")))
     }
 
     /// Returns the call that authorizes this request. The server signs the certificate only if the call succeeds.
@@ -202,12 +207,33 @@ impl Answer {
     }
 }
 
-/// A server's rate limiter for signing certificates. It is a leaky bucket that holds one second's worth of signatures.
+/// A rate limiter that allows bursts.
 #[derive(Clone, Debug, Default)]
-pub struct SigningRate {
-    /// The time at which the rate limiter's leaky bucket will have drained completely.
+pub(crate) struct LeakyBucket {
+    /// The time at which the bucket will have drained completely.
     drained_at: Instant,
 }
+
+impl LeakyBucket {
+    /// Adds one event to a bucket that holds `burst` events and drains `per_second`. Returns whether the event fits.
+    pub(crate) fn add(&mut self, now: Instant, per_second: u32, burst: u32) -> bool {
+        let interval = Duration::from_secs(1) / per_second;
+        let drained_at = self.drained_at.max(now) + interval;
+        if drained_at > now + interval * burst {
+            return false;
+        }
+        self.drained_at = drained_at;
+        true
+    }
+
+    pub(crate) fn is_empty(&self, now: Instant) -> bool {
+        self.drained_at <= now
+    }
+}
+
+/// A server's rate limiter for signing certificates. It is a leaky bucket that holds one second's worth of signatures.
+#[derive(Clone, Debug, Default)]
+pub struct SigningRate(LeakyBucket);
 
 impl SigningRate {
     /// Counts one certificate against the rate limit for signing. Call this after authorization, so that unauthorized
@@ -216,12 +242,9 @@ impl SigningRate {
     /// # Errors
     /// Fails if the limit has been reached.
     pub fn admit(&mut self, now: Instant) -> Result<(), String> {
-        const SECOND: Duration = Duration::from_secs(1);
-        let drained_at = self.drained_at.max(now) + SECOND / SIGNATURES_PER_SECOND;
-        if drained_at > now + SECOND {
+        if !self.0.add(now, SIGNATURES_PER_SECOND, SIGNATURES_PER_SECOND) {
             return Err(format!("the server hit its signing limit of {SIGNATURES_PER_SECOND} certificates per second"));
         }
-        self.drained_at = drained_at;
         Ok(())
     }
 }
@@ -229,16 +252,22 @@ impl SigningRate {
 /// Returns the addresses of a datacenter's live servers, rotated to start at a random server.
 #[must_use]
 pub fn servers(members: &[Member], datacenter: &str, rng: &mut Rng) -> Vec<SocketAddr> {
-    let address = |member: &Member| {
-        let tag = |name: &str| member.tags.get(name).map(String::as_str);
-        let is_wanted =
-            member.status == MemberStatus::Alive && tag(ROLE) == Some(ROLE_OF_SERVERS) && tag("dc") == Some(datacenter);
-        Some(SocketAddr::new(member.address, tag("port").filter(|_| is_wanted)?.parse().ok()?))
-    };
-    let mut found: Vec<SocketAddr> = members.iter().filter_map(address).collect();
-    let first = rng.below(found.len().max(1) as u64);
-    found.rotate_left(usize::try_from(first).unwrap_or(0));
+    let alive = members.iter().filter(|member| member.status == MemberStatus::Alive);
+    let mut found: Vec<SocketAddr> = alive.filter_map(|member| server_address(member, datacenter)).collect();
+    rotate_randomly(&mut found, rng);
     found
+}
+
+/// Returns the address of a member's server port, if the member is a server of `datacenter`.
+pub(crate) fn server_address(member: &Member, datacenter: &str) -> Option<SocketAddr> {
+    let tag = |name: &str| member.tags.get(name).map(String::as_str);
+    let is_wanted = tag(ROLE) == Some(ROLE_OF_SERVERS) && tag("dc") == Some(datacenter);
+    Some(SocketAddr::new(member.address, tag("port").filter(|_| is_wanted)?.parse().ok()?))
+}
+
+pub(crate) fn rotate_randomly(servers: &mut [SocketAddr], rng: &mut Rng) {
+    let first = rng.below(servers.len().max(1) as u64);
+    servers.rotate_left(usize::try_from(first).unwrap_or(0));
 }
 
 /// The delays between a client agent's attempts to get a certificate.
@@ -284,7 +313,8 @@ impl Schedule {
     }
 }
 
-fn backoff(attempts: &mut u32, first: Duration, longest: Duration) -> Duration {
+/// Returns a pause that doubles from `first` to `longest`, and counts the attempt.
+pub(crate) fn backoff(attempts: &mut u32, first: Duration, longest: Duration) -> Duration {
     let pause = first * (1 << (*attempts).min(16));
     *attempts = attempts.saturating_add(1);
     pause.min(longest)

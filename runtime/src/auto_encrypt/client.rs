@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lictor_core::api::{Call, Response, agent};
-use lictor_core::auto_encrypt::{Answer, CertificateRequest, Schedule, servers};
+use lictor_core::auto_encrypt::{Answer, CertificateRequest, MAX_MESSAGE_BYTES, Schedule, servers};
 use lictor_core::duration;
 use lictor_core::rng::Rng;
 use rustls::sign::CertifiedKey;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ENTRANCE, KEY_PROOF_LABEL, TIMEOUT, read_message, write_message};
+use super::{ENTRANCE, KEY_PROOF_LABEL, TIMEOUT};
 use crate::clock::time_of_day;
 use crate::error::describe;
 use crate::handle::Handle;
+use crate::message::{read_message, write_message};
 use crate::random::random_seed;
 use crate::source::Source;
 use crate::tls::{ClusterKeys, Issued, PeerTls, explain};
@@ -155,6 +156,6 @@ impl Client {
         let names = self.issued.names().clone();
         let request = CertificateRequest::new(self.agent.view().config(), names, public_key.to_vec(), proofs);
         write_message(&mut stream, &request.encode()).await?;
-        read_message(&mut stream).await
+        read_message(&mut stream, MAX_MESSAGE_BYTES).await
     }
 }

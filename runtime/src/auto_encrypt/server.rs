@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use lictor_core::api::Error;
-use lictor_core::auto_encrypt::{Answer, CertificateRequest, SigningRate};
+use lictor_core::auto_encrypt::{Answer, CertificateRequest, MAX_MESSAGE_BYTES, SigningRate};
 use lictor_core::duration;
 use lictor_core::log_text::{RATE_LIMITED, truncate};
 use lictor_core::trust::Pool;
@@ -12,9 +12,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{KEY_PROOF_LABEL, TIMEOUT, read_message, write_message};
+use super::{KEY_PROOF_LABEL, TIMEOUT};
 use crate::clock::time_of_day;
 use crate::handle::Handle;
+use crate::message::{read_message, write_message};
 use crate::tls::{self, Authority, ClusterKeys, PeerTls};
 
 /// The component that issues TLS certificates to client agents. It exists only on servers that set
@@ -49,7 +50,7 @@ impl Issuer {
         let mut stream = tls::accept(self.tls.entrance_acceptor()?, stream).await?;
         let secret = stream.get_ref().1.export_keying_material([0; 32], KEY_PROOF_LABEL, None);
         let secret = secret.map_err(|error| error.to_string())?;
-        let request = read_message(&mut stream).await.map_err(lost)?;
+        let request = read_message(&mut stream, MAX_MESSAGE_BYTES).await.map_err(lost)?;
         let issued = self.issue(&request, &secret, from).await;
         let answer = issued.clone().unwrap_or_else(Answer::Refused);
         write_message(&mut stream, &answer.encode()).await.map_err(lost)?;

@@ -1,6 +1,6 @@
 //! Accepts and reads inbound peer connections. The first byte of a connection shows what follows: a TLS handshake, a
-//! gossip key proof, a certificate request or a plaintext frame. A peer is treated as unknown until it has sent a valid
-//! frame.
+//! gossip key proof, a certificate request, an enrollment or a plaintext frame. A peer is treated as unknown until it has
+//! sent a valid frame.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lictor_core::admission::{AddressLimit, Addresses};
+use lictor_core::enrollment::{self, Greeting};
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 use lictor_core::log_text::RATE_LIMITED;
@@ -34,6 +35,7 @@ use super::server_port::ServerPort;
 use super::window::WatchedStream;
 use crate::auto_encrypt::ENTRANCE;
 use crate::descriptors::Share;
+use crate::enrollment::turn_away;
 use crate::event::Event;
 use crate::gossip::Pool;
 use crate::refusals::Refusals;
@@ -227,6 +229,7 @@ impl Connection {
             Ok(Ok(1)) if first[0] == tls::HELLO => Box::pin(self.receive_encrypted(stream)).await,
             Ok(Ok(1)) if first[0] == tls::KEYED => Box::pin(self.receive_keyed(stream)).await,
             Ok(Ok(1)) if first[0] == ENTRANCE => Box::pin(self.receive_certificate_request(stream)).await,
+            Ok(Ok(1)) if first[0] == enrollment::ENTRANCE => Box::pin(self.receive_enrollment(stream)).await,
             Ok(Ok(1)) => Box::pin(self.read(&mut WatchedStream::new(stream), Peer::unknown())).await,
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!("lost a connection from {}: {error}", self.from),
@@ -263,6 +266,14 @@ impl Connection {
                 "refused a connection from {from}: the peer wants this agent to issue it a certificate, but \
                  auto_encrypt.allow_tls is not set"
             ),
+        }
+    }
+
+    async fn receive_enrollment(&self, stream: TcpStream) {
+        match &self.receiver.protection.entrance {
+            Ok(entrance) if self.receiver.pool == Pool::Lan => entrance.serve(stream, self.from).await,
+            Ok(_) => turn_away(stream, self.from, Greeting::NotEnrolling).await,
+            Err(greeting) => turn_away(stream, self.from, *greeting).await,
         }
     }
 

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use lictor_core::enrollment::Greeting;
 use lictor_core::gossip::Key;
 use lictor_core::rpc::Envelope;
 use rustls::pki_types::CertificateDer;
 
 use super::roles::is_from_servers;
 use crate::auto_encrypt::Issuer;
+use crate::enrollment::Entrance;
 use crate::tls::{ClusterKeys, PeerIdentity, PeerTls};
 
 /// The security settings for connections between agents. Clones share the same certificates and keys.
@@ -19,6 +21,8 @@ pub(crate) struct Protection {
     pub(crate) keys: ClusterKeys,
     /// The issuer of certificates for client agents; `None` without `auto_encrypt.allow_tls`.
     pub(crate) issuer: Option<Arc<Issuer>>,
+    /// The entrance of an enrolled server, or the reason why this agent has none.
+    pub(crate) entrance: Result<Arc<Entrance>, Greeting>,
 }
 
 /// The authenticated identity of the peer on an inbound connection.
@@ -112,6 +116,6 @@ impl Protection {
 impl Protection {
     /// Returns the settings for an agent that has no gossip key.
     pub(crate) fn unkeyed(tls: Option<PeerTls>) -> Self {
-        Self { tls, keys: ClusterKeys::new(None).unwrap(), issuer: None }
+        Self { tls, keys: ClusterKeys::new(None).unwrap(), issuer: None, entrance: Err(Greeting::NotEnrolling) }
     }
 }

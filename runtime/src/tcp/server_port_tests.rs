@@ -95,7 +95,7 @@ async fn ask(client: &mut Agent, server: &mut Agent) {
 fn keyed(verify_outgoing: bool) -> Protection {
     let keyring = Keyring::new([Key::new(&[1; 16]).unwrap()]).unwrap();
     let encryption = Encryption { keyring, verify_incoming: false, verify_outgoing };
-    Protection { tls: None, keys: ClusterKeys::new(Some(encryption)).unwrap(), issuer: None }
+    Protection { keys: ClusterKeys::new(Some(encryption)).unwrap(), ..Protection::unkeyed(None) }
 }
 
 #[tokio::test]

@@ -88,7 +88,7 @@ fn key(n: u8) -> Key {
 fn keyed(keys: &[u8], verifies: bool) -> Protection {
     let keyring = Keyring::new(keys.iter().map(|n| key(*n))).unwrap();
     let encryption = Encryption { keyring, verify_incoming: verifies, verify_outgoing: true };
-    Protection { tls: None, keys: ClusterKeys::new(Some(encryption)).unwrap(), issuer: None }
+    Protection { keys: ClusterKeys::new(Some(encryption)).unwrap(), ..Protection::unkeyed(None) }
 }
 
 /// Sends up to `tries` messages and returns whether any of them arrived.

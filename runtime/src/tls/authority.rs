@@ -9,18 +9,15 @@ use std::time::Duration;
 
 use lictor_core::auto_encrypt::Names;
 use lictor_core::status::Validity;
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
-};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _};
 use rustls::sign::CertifiedKey;
 
 use super::endorsement::ENDORSER;
+use super::signing::{dated, named, sign_agent};
 use super::{Error, Signer, pem};
 use crate::disk::create_directories;
 use crate::error::describe;
 use crate::new_file::NewFile;
-use crate::random::random_bytes;
 
 /// The subdirectory of the data directory that holds the authority's files.
 const FOLDER: &str = "auto-encrypt";
@@ -38,19 +35,6 @@ pub struct Authority {
 impl std::fmt::Debug for Authority {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Authority")
-    }
-}
-
-/// A client agent's public key: an uncompressed point on the curve P-256.
-struct PublicKey<'a>(&'a [u8]);
-
-impl PublicKeyData for PublicKey<'_> {
-    fn der_bytes(&self) -> &[u8] {
-        self.0
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ECDSA_P256_SHA256
     }
 }
 
@@ -88,7 +72,7 @@ impl Authority {
     fn parameters(&self) -> CertificateParams {
         // The authorities of different servers need different names, because users put them into one file.
         let id = self.key.public_key_raw().iter().take(9).fold(0, |id: u64, byte| id << 8 | u64::from(*byte));
-        let mut parameters = named(format!("Lictor auto_encrypt CA {id:016x}"));
+        let mut parameters = named(&format!("Lictor auto_encrypt CA {id:016x}"));
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         parameters
@@ -116,40 +100,19 @@ impl Authority {
                     .to_owned(),
             );
         }
-        let dated = |mut parameters: CertificateParams| {
-            let epoch = rcgen::date_time_ymd(1970, 1, 1);
-            (parameters.not_before, parameters.not_after) = (epoch + now - CLOCK_TOLERANCE, epoch + expires);
-            parameters.serial_number = Some(random_bytes::<16>().to_vec().into());
-            parameters
-        };
+        let dated = |parameters| dated(parameters, now.saturating_sub(CLOCK_TOLERANCE), expires);
 
-        let endorser = Issuer::new(named(ENDORSER.to_owned()), Signer::of(server.key.clone())?);
+        let endorser = Issuer::new(named(ENDORSER), Signer::of(server.key.clone())?);
         let endorsement = dated(self.parameters()).signed_by(&self.key, &endorser).map_err(failed)?;
 
         // The spaces prevent other programs from interpreting the common name as a host name.
-        let mut parameters = dated(named(format!("Lictor client agent {node}").chars().take(64).collect()));
-        for name in &names.dns {
-            parameters.subject_alt_names.push(SanType::DnsName(name.clone().try_into().map_err(failed)?));
-        }
-        parameters.subject_alt_names.extend(names.ips.iter().copied().map(SanType::IpAddress));
-        parameters.is_ca = IsCa::ExplicitNoCa;
-        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // Client agents also accept connections.
-        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-        parameters.use_authority_key_identifier_extension = true;
+        let parameters = dated(named(&format!("Lictor client agent {node}")));
         let issuer = Issuer::new(self.parameters(), &self.key);
-        let certificate = parameters.signed_by(&PublicKey(public_key), &issuer).map_err(failed)?;
+        let certificate = sign_agent(parameters, names, public_key, &issuer).map_err(failed)?;
 
         let chain = [certificate.der(), endorsement.der()].into_iter().chain(&server.cert);
         Ok((chain.map(|der| der.to_vec()).collect(), expires - now))
     }
-}
-
-fn named(common_name: String) -> CertificateParams {
-    let mut parameters = CertificateParams::default();
-    parameters.distinguished_name = DistinguishedName::new();
-    parameters.distinguished_name.push(DnType::CommonName, common_name);
-    parameters
 }
 
 /// Returns a certificate's expiry time, as a duration since the Unix epoch.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use http::{Method, StatusCode};
 use lictor_core::api::audit::Attribution;
 use lictor_core::api::txn::OpError;
-use lictor_core::api::{Call, Class, Error, Reply, Request, Response, acl, agent, history, session};
+use lictor_core::api::{Call, Class, Error, Reply, Request, Response, acl, agent, enrollment, history, session};
 use lictor_core::config::Acl;
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
@@ -59,6 +59,8 @@ enum Auth {
     RecoveryToken,
     UnknownToken,
     Unresolved,
+    JoinToken,
+    MachineKey,
 }
 
 /// A line of the log.
@@ -198,6 +200,25 @@ impl Entry {
         entry
     }
 
+    /// Returns the complete record of an enrollment or a renewal, which a server's entrance has received from `source`.
+    #[must_use]
+    pub fn from_entrance(time: SystemTime, source: String, call: &Call, reply: &Reply) -> Self {
+        let mut entry = Self::new(time, source, &Acl::default(), None);
+        "entrance".clone_into(&mut entry.endpoint);
+        entry.note_call(call);
+        entry.note_reply(reply);
+
+        entry.auth = Auth::MachineKey;
+        if let Request::Enrollment(request) = &call.request
+            && let enrollment::Request::Enroll(enrollment) = &**request
+        {
+            entry.auth = Auth::JoinToken;
+            // Only success proves that the ID is a join token's, and not a misplaced secret.
+            entry.public_ids.extend(reply.is_ok().then_some(enrollment.token));
+        }
+        entry
+    }
+
     /// Records the call that the request was translated into.
     pub fn note_call(&mut self, call: &Call) {
         let request = call.request.unwrapped();
@@ -228,7 +249,11 @@ impl Entry {
 
     /// Records that the HTTP server handles the request itself.
     pub fn note_task(&mut self, task: &ServerTask) {
-        self.operation = snake_case(&format!("{task:?}"));
+        self.operation = match task {
+            // The other steps are plain calls with this name.
+            ServerTask::BeginRotation { .. } => "enrollment.rotate".to_owned(),
+            _ => snake_case(&format!("{task:?}")),
+        };
         self.is_write &= !matches!(task, ServerTask::TranslateRules);
         self.is_local = matches!(task, ServerTask::Reload);
     }
@@ -408,7 +433,7 @@ impl Entry {
         }
         match (self.auth, self.caller.as_ref().map(|caller| caller.found)) {
             (Auth::Anonymous, _) => (self.auth, Some(acl::ANONYMOUS_ACCESSOR)),
-            (Auth::Disabled | Auth::RecoveryToken, _) => (self.auth, None),
+            (Auth::Disabled | Auth::RecoveryToken | Auth::JoinToken | Auth::MachineKey, _) => (self.auth, None),
             (_, Some(Found::Nothing)) if self.outcome != Some(Outcome::Success) => (Auth::UnknownToken, None),
             (auth, found) => {
                 let accessor = found.and_then(Found::accessor);

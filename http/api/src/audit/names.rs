@@ -6,6 +6,7 @@ use lictor_core::api::Error;
 pub(super) fn error_name(error: &Error) -> String {
     match error {
         Error::BadSessionId(cause) => format!("bad_session_id.{}", snake_case(&format!("{cause:?}"))),
+        Error::Enrollment(cause) => format!("enrollment.{}", snake_case(&format!("{cause:?}"))),
         _ => snake_case(&format!("{error:?}")),
     }
 }
