@@ -196,6 +196,12 @@ impl PartialFile {
                  ({expiring} in total) will never expire."
             );
         }
+        if snapshot.store.enrollment().is_some() {
+            complain!(
+                "Warning: Consul's format has no enrolled machines or CAs. If you bootstrap a cluster from this \
+                 snapshot, no certificate will be renewed. The machines' tokens remain as ordinary tokens."
+            );
+        }
         let (contents, term) = (snapshot.store.contents(), snapshot.meta.position.term);
         for warning in archive::consul::export_warnings(&contents, datacenter) {
             complain!("Warning: {warning}.");

@@ -8,6 +8,7 @@ use crate::api::acl::AgentToken;
 pub use crate::api::agent::ScriptChecks;
 use crate::api::agent::{Definitions, Execution, Settings};
 use crate::api::catalog::Meta;
+use crate::api::enrollment;
 use crate::api::operator::Autopilot;
 use crate::api::rate_limit::RateLimits;
 use crate::api::storage::DEFAULT_VALUE_BYTES;
@@ -72,6 +73,9 @@ pub struct Config {
     pub networks: AllowedNetworks,
     /// Whether the driver has certificates for connections between agents, and requires them of peers.
     pub peer_tls: Enforcement,
+    /// The public key of an enrolled agent. Gossip carries its digest, so that the agent can enroll again while it
+    /// runs.
+    pub enrolled_key: Option<Vec<u8>>,
     /// Whether the driver binds all ports between agents to loopback addresses.
     pub is_loopback: bool,
     /// The settings for this agent's services and checks.
@@ -346,6 +350,9 @@ impl Config {
     pub fn identity(&self) -> gossip::Identity {
         let mut tags = self.tags();
         tags.insert(EXEC_TAG.to_owned(), u8::from(self.exec.enabled).to_string());
+        if let Some(key) = &self.enrolled_key {
+            tags.insert(enrollment::KEY_TAG.to_owned(), enrollment::key_digest(key));
+        }
         if let Some(wan) = self.wan.as_ref().filter(|_| self.server) {
             tags.insert(WAN_PORT_TAG.to_owned(), wan.address.port().to_string());
             if wan.address.ip() != self.gossip.address.ip() {
@@ -422,6 +429,7 @@ impl Config {
             wan: None,
             networks: AllowedNetworks::default(),
             peer_tls: Enforcement::Off,
+            enrolled_key: None,
             is_loopback: false,
             datacenter,
             datacenter_id: None,
@@ -658,6 +666,8 @@ pub struct Limits {
     /// The maximum lifetime of a new token. It applies only to tokens that expire. The default of 200 years keeps the
     /// expiration time within 63 bits of nanoseconds.
     pub token_ttl_max: Duration,
+    /// The interval at which the leader advances the clock that measures the absence of enrolled machines.
+    pub enrollment_tick: Duration,
     /// The threshold for a large change. A change that affects at least this many keys is written incrementally instead
     /// of in one step.
     pub large_change: usize,
@@ -688,6 +698,7 @@ impl Default for Limits {
             session_ttl_min: Duration::from_secs(10),
             session_ttl_max: Duration::from_secs(86_400),
             tombstone_ttl: Duration::from_secs(900),
+            enrollment_tick: Duration::from_hours(1),
             token_ttl_min: Duration::from_secs(60),
             token_ttl_max: Duration::from_secs(200 * 365 * 24 * 3600),
             large_change: 1024,

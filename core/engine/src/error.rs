@@ -1,6 +1,8 @@
 //! The errors that calls return. Messages use Consul's wording where it exists, because clients and Consul itself match
 //! on the text.
 
+pub(crate) mod enrollment;
+
 use serde::{Deserialize, Serialize};
 
 use crate::duration;
@@ -343,6 +345,9 @@ pub enum Error {
         /// The message.
         text: String,
     },
+    /// An operation on enrollment was refused.
+    #[error("{0}")]
+    Enrollment(enrollment::Refusal),
 }
 
 /// The class of an [`Error::History`].

@@ -2,7 +2,7 @@
 //! effect, it returns an action, which `machines.rs` performs.
 
 use super::calls::tokens::Question;
-use crate::api::{Call, Reply};
+use crate::api::{Call, Error, Reply};
 use crate::gossip::{Member, Name, TimedEvent};
 use crate::id::{PeerId, Ticket};
 use crate::identity::LogId;
@@ -84,4 +84,7 @@ pub(crate) enum InternalCall {
     Cache(u64),
     /// A read of the changes to the copy with this ID.
     Copy(u64),
+    /// The deletion of an enrolled machine for the `force-leave -prune` with this ticket. `gossip_error` is set if no
+    /// member had the name.
+    DeleteMachine { ticket: Ticket, gossip_error: Option<Error> },
 }

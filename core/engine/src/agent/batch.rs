@@ -296,7 +296,10 @@ impl Agent {
     }
 
     fn send_replies(&mut self) {
-        for Answered { caller, reply, verdict, source } in self.calls.take_replies() {
+        for Answered { caller, mut reply, verdict, source, failed_enrollment } in self.calls.take_replies() {
+            if let Some(call) = failed_enrollment {
+                reply = self.renew_without_leader(&call, reply);
+            }
             self.access.report_refusal(&mut self.cx, &reply);
 
             let mut cost = Cost { rows: load::rows_of(&reply), ..Cost::default() };

@@ -222,6 +222,9 @@ impl Agent {
         for command in self.leadership.observe(&self.cx, &raft, &self.store, &protocol_of, self.storage.is_full()) {
             self.propose_command(&command);
         }
+        if let Some(table) = self.store.enrollment() {
+            self.membership.show_generation(&self.cx, table.authorities().generation);
+        }
         if self.leadership.is_ready() && !was_ready {
             access::report_lockout(&mut self.cx, &self.store);
             self.advance_held();
@@ -265,6 +268,9 @@ impl Agent {
                 InternalCall::Failover(ticket) => self.handle_failover(ticket, reply),
                 InternalCall::Cache(id) => self.handle_cache_reply(id, reply),
                 InternalCall::Copy(id) => self.handle_copy_reply(id, reply),
+                InternalCall::DeleteMachine { ticket, gossip_error } => {
+                    self.handle_deleted_machine(ticket, gossip_error, reply);
+                }
             }
             self.perform_actions();
         }

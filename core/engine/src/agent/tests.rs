@@ -5,6 +5,7 @@ mod check_states;
 mod clock_steps;
 mod draining;
 pub(super) mod driver;
+mod enrollment;
 mod forced_members;
 mod machines;
 mod offloading;

@@ -165,6 +165,7 @@ macro_rules! ask_area {
             Request::Keyring(request) => request.$method(),
             Request::Changes(request) => request.$method(),
             Request::History(request) => request.$method(),
+            Request::Enrollment(request) => request.$method(),
             $($wrappers)+
         }
     };

@@ -138,6 +138,7 @@ pub(crate) fn endpoint_of(request: &Request) -> &'static str {
         Request::Acl(_) => either("acl (read)", "acl (write)"),
         Request::Coordinate(_) => either("coordinate (read)", "coordinate/update"),
         Request::History(_) => "history",
+        Request::Enrollment(_) => "enrollment",
         Request::Snapshot(_) => "snapshot",
         Request::Event(_) => "event",
         Request::Status(_) => "status",

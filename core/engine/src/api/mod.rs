@@ -14,6 +14,7 @@ pub(crate) mod caveat;
 pub mod changes;
 pub mod coordinate;
 mod description;
+pub mod enrollment;
 pub mod event;
 pub mod exec;
 pub mod filter;
@@ -36,6 +37,7 @@ pub mod session;
 pub mod snapshot;
 pub mod status;
 pub mod storage;
+pub mod tls;
 pub mod txn;
 
 use std::collections::BTreeMap;
@@ -134,6 +136,8 @@ pub enum Request {
     Changes(Box<changes::Request>),
     /// An operation on the earlier versions of keys.
     History(Box<history::Request>),
+    /// An operation on join tokens, enrolled machines or certificate authorities.
+    Enrollment(Box<enrollment::Request>),
 }
 
 /// Implements the `From` conversion from each API area's request type to [`Request`].
@@ -454,10 +458,15 @@ pub enum Response {
     Changes(Read<Box<changes::Batch>>),
     /// The response to a read or a rollback in [`history::Request`].
     History(Box<Read<history::Answer>>),
+    /// The response to most of [`enrollment::Request`].
+    Enrollment(Box<enrollment::Answer>),
     /// The response to a [`snapshot::Request::Save`] from a local client. Serde skips this variant, so it must come
     /// last. In any other position, it would shift the encoded numbers of the variants after it.
     #[serde(skip)]
     Snapshot(Read<snapshot::Image>),
+    /// The response to [`agent::Request::TlsStatus`]. Serde skips this variant too.
+    #[serde(skip)]
+    TlsStatus(Box<tls::Report>),
 }
 
 /// The number of rows that makes a response count as large.

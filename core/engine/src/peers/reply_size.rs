@@ -6,7 +6,7 @@ use super::layout::SHARED_BYTES;
 use super::wire;
 use crate::api::history::Answer;
 use crate::api::kv::Entry;
-use crate::api::{Error, Reply, Response};
+use crate::api::{Error, Reply, Response, enrollment};
 
 /// An upper bound on the encoded size of a KV entry in bytes, excluding its key and value.
 const OVERHEAD: usize = 96;
@@ -50,6 +50,7 @@ pub(crate) fn estimate(reply: &Reply) -> usize {
             | Response::Changes(_)
             | Response::KvPage(_)
             | Response::History(_)
+            | Response::Enrollment(_)
             | Response::AclChanges(_)
             | Response::SnapshotPiece(_)
             | Response::Collected(_),
@@ -87,6 +88,9 @@ pub(crate) fn is_of_read(reply: &Reply) -> bool {
         Ok(Response::Txn(outcome)) => outcome.read.is_some(),
         Ok(Response::History(read)) => {
             matches!(read.value, Answer::Versions { .. } | Answer::Entries { .. } | Answer::Diff { .. })
+        }
+        Ok(Response::Enrollment(answer)) => {
+            matches!(**answer, enrollment::Answer::State(_) | enrollment::Answer::Tokens(_))
         }
         // A write returns its one record in the same form as a read.
         Ok(response @ (Response::AclRecords(_) | Response::Tokens(_))) => response.rows() > Some(1),

@@ -100,6 +100,7 @@ impl Limits {
             Request::Acl(token) => check_token(token),
             Request::Txn(txn) => self.check_txn(txn),
             Request::History(request) => request.validate(self.key_bytes),
+            Request::Enrollment(request) => Ok(request.validate()?),
             Request::Kv(request) => check_key(self, request),
             _ => Ok(()),
         }

@@ -66,7 +66,7 @@ use tokens::KnownTokens;
 use super::action::Served;
 use crate::api::audit::Attribution;
 use crate::api::caveat::Caveat;
-use crate::api::{Error, ReadOptions, Reply, Response};
+use crate::api::{Call, Error, ReadOptions, Reply, Request, Response};
 use crate::error::Busy;
 use crate::id::{Index, Round, Term, Ticket};
 use crate::peers::link::{Probe, Verdict, WriteId};
@@ -104,6 +104,8 @@ pub(super) struct Answered {
     pub(super) reply: Reply,
     pub(super) verdict: Option<Verdict>,
     pub(super) source: Option<load::Source>,
+    /// The call, if a client's request about enrollment has failed. This server may still be able to answer a renewal.
+    pub(super) failed_enrollment: Option<Box<Call>>,
 }
 
 /// All open calls. Most fields index the same calls, and `invariants.rs` states how they agree.
@@ -620,7 +622,10 @@ impl Calls {
                     self.reply(joined, reply);
                 }
             }
-            self.replies.push(Answered { caller: open.caller, reply, verdict, source: open.source });
+            let is_enrollment =
+                matches!((&open.call.request, open.caller), (Request::Enrollment(_), Caller::Client(_)));
+            let failed_enrollment = (is_enrollment && reply.is_err()).then(|| Box::new(open.call.clone()));
+            self.replies.push(Answered { caller: open.caller, reply, verdict, source: open.source, failed_enrollment });
         }
     }
 
@@ -657,7 +662,7 @@ impl Calls {
 
     /// Queues a reply for a call that was never added to the table of open calls.
     pub(super) fn reply_to(&mut self, caller: Caller, reply: Reply) {
-        self.replies.push(Answered { caller, reply, verdict: None, source: None });
+        self.replies.push(Answered { caller, reply, verdict: None, source: None, failed_enrollment: None });
     }
 
     /// Removes and returns the replies of this batch.

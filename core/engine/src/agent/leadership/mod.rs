@@ -7,6 +7,7 @@ mod autopilot;
 mod bootstrap_tokens;
 mod commit_monitor;
 mod coordinates;
+mod enrollment_clock;
 mod ephemeral_nodes;
 mod first_settings;
 mod history;
@@ -31,6 +32,7 @@ use autopilot::{Autopilot, AutopilotContext};
 use bootstrap_tokens::BootstrapTokens;
 use commit_monitor::CommitMonitor;
 use coordinates::Coordinates;
+use enrollment_clock::EnrollmentClock;
 use first_settings::FirstSettings;
 use history::HistoryTask;
 use key_expiry::KeyExpiry;
@@ -483,6 +485,7 @@ struct LeaderTasks {
     upgrade: Upgrade,
     token_copies: TokenCopies,
     token_expiry: TokenExpiry,
+    enrollment_clock: EnrollmentClock,
     history: HistoryTask,
     /// Whether the leader is ready to serve. This requires two things. First, the store must contain all entries of
     /// earlier terms, this server's node and the built-in tokens. Second, the newest possible protocol version must be
@@ -507,6 +510,7 @@ impl LeaderTasks {
             upgrade: Upgrade::new(config, needed_by_log, now),
             token_copies: TokenCopies::new(config),
             token_expiry: TokenExpiry::default(),
+            enrollment_clock: EnrollmentClock::default(),
             history: HistoryTask::default(),
             is_ready: false,
         }
@@ -534,6 +538,7 @@ impl LeaderTasks {
             self.token_copies.observe(now, &cx.config, store);
         }
         self.token_expiry.observe(cx, store);
+        self.enrollment_clock.observe(cx, store);
         self.history.observe(now, store, caught_up);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);
@@ -561,6 +566,7 @@ impl LeaderTasks {
             self.upgrade.poll_timeout(),
             self.token_copies.poll_timeout(),
             self.token_expiry.poll_timeout(),
+            self.enrollment_clock.poll_timeout(),
             self.history.poll_timeout(),
         ];
         Some(due.into_iter().fold(self.reconcile.poll_timeout(), |next, due| due.map_or(next, |due| due.min(next))))
@@ -579,5 +585,6 @@ impl LeaderTasks {
             .or_else(|| self.upgrade.poll_command(now))
             .or_else(|| self.token_copies.poll_command(now))
             .or_else(|| self.token_expiry.poll_command(now))
+            .or_else(|| self.enrollment_clock.poll_command(now))
     }
 }

@@ -30,6 +30,7 @@ use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::raft_view::RaftView;
+use crate::api::enrollment::GENERATION_TAG;
 use crate::config::{Config, DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
 use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
@@ -300,6 +301,9 @@ impl Membership {
             if !identity.tags.contains_key(tag) {
                 add_tag_if_it_fits(&mut identity, tag, own.id.to_string());
             }
+        }
+        if let Some(generation) = self.generation {
+            add_tag_if_it_fits(&mut identity, GENERATION_TAG, generation.to_string());
         }
         let name_report = self.server_names.own_report(&cx.config);
         if let Some(report) = name_report {

@@ -13,6 +13,7 @@
 //! | `removals.rs` | saved members that the cluster has removed |
 //! | `leaving_members.rs` | detecting members that started to leave but stayed |
 //! | `persisted.rs` | the state that survives a restart |
+//! | `enrollment.rs` | the tags of enrolled agents and of CA rotations |
 //! | `keyring.rs` | the keys that encrypt gossip |
 //! | `key_operations.rs` | keyring operations across all pools |
 //! | `bootstrap.rs` | how servers form a new cluster |
@@ -33,6 +34,7 @@ mod affiliation;
 mod bootstrap;
 mod datacenter_id;
 mod datacenter_names;
+mod enrollment;
 mod ephemeral;
 mod events;
 mod join;
@@ -195,6 +197,8 @@ pub(super) struct Membership {
     pub(super) soft_memory_limit: Option<u64>,
     /// Whether this agent advertises that it has not written its checks since it started.
     is_syncing: bool,
+    /// The generation of the certificate authorities that this server advertises.
+    generation: Option<u64>,
 }
 
 /// Creates the gossip state for the LAN pool, with this agent as the only member.
@@ -259,6 +263,7 @@ impl Membership {
             memory_limit: None,
             soft_memory_limit: None,
             is_syncing: false,
+            generation: None,
             gossip,
         }
     }
@@ -287,6 +292,11 @@ impl Membership {
     /// Returns the latest view of the pool.
     pub(super) const fn view(&self) -> &Arc<PoolView> {
         &self.view
+    }
+
+    /// Returns the name and status of each listed member of the LAN pool.
+    pub(super) fn statuses(&self, now: Instant) -> impl Iterator<Item = (&str, agent::MemberStatus)> {
+        view::statuses(now, &self.gossip).map(|(member, status)| (member.name.as_str(), status))
     }
 
     /// Returns whether this agent is leaving the pool or has left it.

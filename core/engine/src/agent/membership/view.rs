@@ -16,17 +16,21 @@ use crate::peers::server_info::ServerInfo;
 use crate::protocol::Protocol;
 use crate::time::Instant;
 
-/// Lists the members of the LAN pool by name. An unseen member has no status until it has had time to start.
+/// Lists the members of the LAN pool by name.
 pub(super) fn members(now: Instant, gossip: &Gossip) -> Vec<agent::Member> {
-    let unseen = gossip.unseen().map(|unseen| {
+    let mut all: Vec<_> = statuses(now, gossip).collect();
+    all.sort_by_key(|(listed, _)| &listed.name);
+    all.into_iter().map(|(listed, status)| agent::Member { status, ..member(listed) }).collect()
+}
+
+/// Returns each listed member with its status. An unseen member has no status until it has had time to start.
+pub(super) fn statuses(now: Instant, gossip: &Gossip) -> impl Iterator<Item = (&gossip::Member, agent::MemberStatus)> {
+    let unseen = gossip.unseen().map(move |unseen| {
         let is_overdue = unseen.had_failed || unseen.member.age(now) >= UNSEEN_GRACE;
         let status = if is_overdue { agent::MemberStatus::Failed } else { agent::MemberStatus::None };
-        (&unseen.member.name, agent::Member { status, ..member(&unseen.member) })
+        (&unseen.member, status)
     });
-
-    let mut all: Vec<_> = gossip.members().map(|seen| (&seen.name, member(seen))).chain(unseen).collect();
-    all.sort_by_key(|(name, _)| *name);
-    all.into_iter().map(|(_, member)| member).collect()
+    gossip.members().map(|seen| (seen, status(seen))).chain(unseen)
 }
 
 /// Converts a gossip member into its API form.
@@ -36,12 +40,16 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
         address: member.address.ip(),
         port: member.address.port(),
         tags: gossip::Tags::clone(&member.tags),
-        status: match member.status() {
-            gossip::Status::Alive => agent::MemberStatus::Alive,
-            gossip::Status::Leaving => agent::MemberStatus::Leaving,
-            gossip::Status::Left => agent::MemberStatus::Left,
-            gossip::Status::Failed => agent::MemberStatus::Failed,
-        },
+        status: status(member),
+    }
+}
+
+fn status(member: &gossip::Member) -> agent::MemberStatus {
+    match member.status() {
+        gossip::Status::Alive => agent::MemberStatus::Alive,
+        gossip::Status::Leaving => agent::MemberStatus::Leaving,
+        gossip::Status::Left => agent::MemberStatus::Left,
+        gossip::Status::Failed => agent::MemberStatus::Failed,
     }
 }
 

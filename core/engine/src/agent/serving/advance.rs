@@ -88,6 +88,9 @@ impl Agent {
         if let Request::Cached(cached) = &mut call.request {
             cached.datacenter = call.datacenter.take().filter(|name| *name != self.cx.config.datacenter);
         }
+        if let Request::Enrollment(request) = &mut call.request {
+            self.add_join_secret(request);
+        }
         if !matches!(caller, Caller::Peer { .. }) {
             call.request.name_this_agent(&self.cx.config.name);
             self.add_token(caller, &mut call);

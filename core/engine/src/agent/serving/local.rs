@@ -30,6 +30,7 @@ impl Agent {
         let opened = open.opened;
         let Call { request, token, .. } = open.call.clone();
         if let Some(served) = self.membership.serve(&mut self.cx, ticket, &request) {
+            let served = self.prune_machine(ticket, served);
             return self.calls.handle_served(ticket, served);
         }
         let served = match request {
@@ -41,8 +42,10 @@ impl Agent {
                 self.watch_permissions(ticket, authority);
                 self.services.serve_collecting(&self.cx, &mut self.rng, ticket, token.as_deref(), &request)
             }
+            Request::Enrollment(_) => Served::Now(Ok(self.local_enrollment())),
             Request::Agent(agent::Request::StepDown) => return self.step_down(ticket),
             Request::Agent(agent::Request::AuthorizeCertificate(_)) => Served::Now(Ok(Response::Done(true))),
+            Request::Agent(agent::Request::TlsStatus(prefix)) => self.begin_tls_survey(ticket, authority, &prefix),
             Request::Agent(agent::Request::AgentInfo) => {
                 Served::Now(Ok(Response::AgentInfo(Box::new(self.view.agent_info(self.cx.now)))))
             }
@@ -133,6 +136,17 @@ impl Agent {
         config.local.node_meta = node_meta;
         config.exec.commands = exec_commands;
         Ok(is_complete)
+    }
+
+    /// Applies the tokens and the keyrings of an enrolled agent.
+    pub(in crate::agent) fn handle_credentials(&mut self, update: crate::io::Update) {
+        let before = Arc::clone(&self.cx.config);
+        self.access.set_enrolled(&mut self.cx, acl::AgentToken::Agent, update.agent_token);
+        self.access.set_enrolled(&mut self.cx, acl::AgentToken::Dns, update.dns_token);
+        if self.cx.config.acl != before.acl {
+            self.services.registrations.handle_new_token(self.cx.now);
+        }
+        self.membership.replace_keyrings(update.lan, update.wan);
     }
 
     fn set_execution(&mut self, execution: agent::Execution) {

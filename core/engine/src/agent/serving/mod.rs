@@ -26,6 +26,7 @@
 //! | `moved_checks.rs` | removes a check's row before its agent registers the check for another owner |
 //! | `quota.rs` | checks writes against the quota for stored data |
 //! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
+//! | `enrollment.rs` | serves join tokens, enrollments, renewals and CA rotations |
 //! | `forward.rs` | forwards calls to other agents |
 //! | `queries.rs` | sends and answers the queries that are no calls |
 //! | `offload.rs` | hands large reads to the driver, which runs them on another thread |
@@ -47,6 +48,7 @@ mod check_reports;
 mod chunks;
 mod copied;
 mod drain;
+mod enrollment;
 mod forward;
 mod load;
 mod local;

@@ -113,7 +113,10 @@ impl Agent {
 
     /// Adapts the store's reply to the caller.
     fn present(&self, ticket: Ticket, reply: Reply, has_discarded: bool) -> Reply {
-        let reply = self.redact(ticket, reply);
+        let reply = match reply {
+            Ok(Response::Enrollment(answer)) => Ok(self.complete_join_token(ticket, *answer).into()),
+            reply => self.redact(ticket, reply),
+        };
         if has_discarded { reply.map(|response| self.report_discarded_history(ticket, response)) } else { reply }
     }
 

@@ -63,6 +63,11 @@ impl Agent {
                 }
                 ControlFlow::Continue(command) => self.append(ticket, &command),
             },
+            Request::Enrollment(request) => match self.enrollment_command((**request).clone()) {
+                Ok(ControlFlow::Continue(command)) => self.append(ticket, &command.into()),
+                Ok(ControlFlow::Break(response)) => self.calls.reply(ticket, Ok(response)),
+                Err(error) => self.calls.reply(ticket, Err(error)),
+            },
             Request::Snapshot(_) if self.store.is_restoring_history() => {
                 self.enabling_history(|agent| agent.propose(ticket, authority));
             }

@@ -23,12 +23,14 @@
 //! | responses and errors | `responses.rs` |
 //! | shared records: nodes, services, sessions, tokens | `records.rs` |
 //! | requests and results of key history | `history.rs` |
+//! | requests and results of enrollment | `enrollment.rs` |
 //! | encodings that share large values | `rope.rs` |
 //!
 //! The rows for the log's commands are in `store/layout.rs`.
 
 mod basic;
 mod changes;
+mod enrollment;
 mod history;
 mod messages;
 mod records;
@@ -218,10 +220,12 @@ fn write_reply(reply: &Reply, writer: impl Fn(Protocol) -> Writer) -> Writer {
         out = writer(Protocol::V12);
         reply.write(&mut out);
     }
-    if out.is_broken {
-        out = writer(Protocol::V13);
-        out.put(&[13]);
-        reply.write(&mut out);
+    for number in [13, 15] {
+        if out.is_broken {
+            out = writer(Protocol(number.into()));
+            out.put(&[number]);
+            reply.write(&mut out);
+        }
     }
     out
 }
@@ -229,7 +233,7 @@ fn write_reply(reply: &Reply, writer: impl Fn(Protocol) -> Writer) -> Writer {
 /// Decodes the result of [`encode_reply`].
 pub(crate) fn decode_reply(bytes: &[u8]) -> Option<Reply> {
     match bytes {
-        [13, rest @ ..] => read(rest, Protocol::V13).ok(),
+        [number @ (13 | 15), rest @ ..] => read(rest, Protocol((*number).into())).ok(),
         _ => read(bytes, Protocol::V11).or_else(|_| read(bytes, Protocol::V12)).ok(),
     }
 }

@@ -62,7 +62,8 @@ enums! {
         12 Acl(request),
         13 Exec(request),
         14 Keyring(request);
-        V10: 15 Refined(request), 16 History(request), 17 Changes(request)
+        V10: 15 Refined(request), 16 History(request), 17 Changes(request);
+        V15: 18 Enrollment(request)
     } => local(Cached)
     Consistency { 0 Default, 1 Consistent, 2 Stale }
     kv::Request {
@@ -96,7 +97,7 @@ enums! {
         16 SetLogLevel(level);
         V9: 17 SetToken { which, secret }, 18 ReplaceService(definition), 19 Service { id, known, wait }, 20 ServicesNamed(name);
         V10: 21 Reconfigure(settings), 22 AuthorizeCertificate(node)
-    } => local(UpdateService)
+    } => local(UpdateService, TlsStatus)
     operator::Request {
         0 RaftConfiguration { read },
         1 RemovePeer(peer),

@@ -171,8 +171,9 @@ enums! {
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
         V10: 45 AclChanges(read), 46 History(read), 47 Changes(read), 52 Activity(activity), 60 KvPage(read);
-        V12: 70 Cached(answer)
-    } => local(Refetched)
+        V12: 70 Cached(answer);
+        V15: 80 Enrollment(answer)
+    } => local(Refetched, TlsStatus)
     kv::PageItems { 0 Entries(entries), 1 Keys(keys); V12: 2 Sizes(report) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
@@ -279,6 +280,7 @@ enums! {
         73 ProtectedService;
         V8: 74 NotYet { behind };
         V9: 75 Invalid(why), 76 NoSuchAclRecord, 77 Bootstrapped { reset_index }, 78 Lacks { token, rule };
-        V10: 79 CannotCommit { cause, is_in_log }, 80 LoginDenied(why), 81 History { problem, text }
+        V10: 79 CannotCommit { cause, is_in_log }, 80 LoginDenied(why), 81 History { problem, text };
+        V15: 90 Enrollment(refusal)
     }
 }

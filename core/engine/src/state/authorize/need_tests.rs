@@ -13,7 +13,7 @@ use crate::api::prepared::{Query, Template};
 use crate::api::{
     ReadOptions, agent, catalog, coordinate, event, exec, health, keyring, kv, operator, prepared, session, snapshot,
 };
-use crate::api::{status, txn};
+use crate::api::{enrollment, status, txn};
 use crate::id::{Index, PeerId, SessionId};
 use crate::rules::acl::{Enforced, Policy};
 use crate::state::store::Command;
@@ -59,6 +59,7 @@ fn keys() -> Vec<(Request, Need<'static>)> {
 
 fn the_agent() -> Vec<(Request, Need<'static>)> {
     vec![
+        (agent::Request::TlsStatus(String::new()), Need::ReadAgent),
         (agent::Request::AgentInfo, Need::ReadAgent),
         (agent::Request::Members { wan: false }, Need::AgentToken),
         (agent::Request::Join { addresses: Vec::new(), wan: false }, Need::WriteAgent),
@@ -216,6 +217,23 @@ fn tokens() -> Vec<(Request, Need<'static>)> {
     ]
 }
 
+fn machines() -> Vec<(Request, Need<'static>)> {
+    let spec = enrollment::TokenSpec { role: enrollment::Role::Client, uses: 1, ttl: Duration::ZERO, exec: false };
+    let rotation = enrollment::Rotation { step: enrollment::Step::Issue, generation: 1, force: false };
+    vec![
+        (enrollment::Request::CreateToken(spec).into(), Need::Manage),
+        (enrollment::Request::SaveToken { spec, secret: enrollment::Secret([0; 32]) }.into(), Need::Manage),
+        (enrollment::Request::ListTokens.into(), Need::ReadAcl),
+        (enrollment::Request::DeleteToken { id: Uuid::nil() }.into(), Need::Manage),
+        (enrollment::Request::ReadState.into(), Need::ReadAcl),
+        (enrollment::Request::Rotate(rotation).into(), Need::Manage),
+        (enrollment::Request::DeleteMachine { name: text("n") }.into(), Need::WriteOperator),
+        (enrollment::Request::Enroll(enrollment::Enrollment::default()).into(), Need::Nothing),
+        (enrollment::Request::Renew(enrollment::Renewal::default()).into(), Need::Nothing),
+        (enrollment::Request::ReadLocal.into(), Need::Nothing),
+    ]
+}
+
 /// Returns a request's category and variant, which are the first two words of its `Debug` output.
 fn variant(request: &Request) -> String {
     let shown = format!("{request:?}");
@@ -225,13 +243,13 @@ fn variant(request: &Request) -> String {
 
 #[test]
 fn each_request_needs_the_listed_permission() {
-    let table = [keys(), the_agent(), the_cluster(), the_catalog(), queries(), tokens(), jobs()].concat();
+    let table = [keys(), the_agent(), the_cluster(), the_catalog(), queries(), tokens(), jobs(), machines()].concat();
     for (request, need) in &table {
         assert_eq!(request.need(), *need, "{request:?}");
     }
     let variants: BTreeSet<String> = table.iter().map(|(request, _)| variant(request)).collect();
     // The table must cover every request variant. Add a row and update this count when you add a variant.
-    assert_eq!(variants.len(), 87, "{variants:#?}");
+    assert_eq!(variants.len(), 98, "{variants:#?}");
 }
 
 fn limited(policy: Policy) -> Authority {

@@ -103,7 +103,12 @@ fn hides_result(caller: &Authority, request: &Request) -> bool {
         Request::Event(request) => matches!(request, event::Request::List { .. }) && caller.has_version_8(),
         Request::Operator(request) => matches!(request, operator::Request::Activity { .. }),
         // These requests are allowed or denied as a whole.
-        Request::Acl(_) | Request::Exec(_) | Request::Keyring(_) | Request::Snapshot(_) | Request::Status(_) => false,
+        Request::Acl(_)
+        | Request::Enrollment(_)
+        | Request::Exec(_)
+        | Request::Keyring(_)
+        | Request::Snapshot(_)
+        | Request::Status(_) => false,
     }
 }
 

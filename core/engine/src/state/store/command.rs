@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::legacy::v1;
-use super::{acl, expiry, history, kv, layout, prepared, txn};
+use super::{acl, enrollment, expiry, history, kv, layout, prepared, txn};
 use crate::api::acl::Change;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::coordinate::NodeCoordinate;
@@ -94,6 +94,8 @@ pub enum Command {
         /// The IDs of the sessions.
         sessions: Vec<SessionId>,
     },
+    /// Changes join tokens, enrolled machines or certificate authorities.
+    Enrollment(Box<enrollment::Command>),
 }
 
 impl Command {
@@ -218,6 +220,7 @@ impl fmt::Display for Command {
             Self::Restore { id, step: Step::Abort } => write!(f, "restore {id} abort"),
             Self::Stamped(stamped) => write!(f, "{}", stamped.command),
             Self::History(command) => write!(f, "{command}"),
+            Self::Enrollment(command) => write!(f, "{command}"),
             Self::Upgrade { to } => write!(f, "upgrade to={to}"),
         }
     }

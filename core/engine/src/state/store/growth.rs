@@ -4,7 +4,7 @@
 use super::acl::{self, AuthCommand};
 use super::kv::{self, Mode};
 use super::txn::Op;
-use super::{Command, Store, expiry, history, prepared};
+use super::{Command, Store, enrollment, expiry, history, prepared};
 use crate::api::acl::Change;
 use crate::api::snapshot::Step;
 use crate::api::txn::{CatalogOp, CatalogVerb};
@@ -46,6 +46,11 @@ impl Store {
             Command::Prepared(prepared::Command::Create(_) | prepared::Command::Update(_)) => Tier::Bulk,
             Command::History(command) if matches!(**command, history::Command::Rollback { .. }) => Tier::Bulk,
             Command::Acl(command) => self.tier_of_acl(command),
+            Command::Enrollment(command) => match **command {
+                // An operator must be able to add a server with more memory.
+                enrollment::Command::CreateToken { .. } | enrollment::Command::Enroll { .. } => Tier::Reserve,
+                _ => Tier::Exempt,
+            },
             // The leader checks the size of a restore's image instead.
             Command::Restore { .. }
             | Command::Prepared(prepared::Command::Delete(_))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::legacy::v1;
 use super::results::Annotation;
-use super::{Command, QuotaGrace, Store, acl, expiry, kv, prepared, txn};
+use super::{Command, QuotaGrace, Store, acl, enrollment, expiry, kv, prepared, txn};
 use crate::api::acl::KeyUrl;
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
 use crate::peers::link::WriteId;
@@ -178,6 +178,8 @@ structs! {
     acl::FetchedKeys { source, issuer, document }
     KeyUrl { url, ca_pem, is_discovery }
     expiry::Stamp { clock, restored_at }
+    enrollment::Applicant { token, name, public_key, role, is_name_live }
+    enrollment::Stamp { agent_secret, dns_secret, time, datacenter, is_local }
     v1::Registration { node, service, checks }
     v1::Check {
         node, id, name, status, notes, output, service_id, service_name, create_index, modify_index
@@ -204,7 +206,16 @@ enums! {
         V8: 15 Upgrade { to };
         V9: 16 RegisterKeepingNode(registration);
         V10: 17 Stamped(stamped), 18 History(command), 22 Expiry(command);
-        V15: 24 BindSessions { agent, sessions }
+        V15: 24 BindSessions { agent, sessions }, 25 Enrollment(command)
+    }
+    enrollment::Command {
+        0 CreateToken { id, hash, spec, time },
+        1 DeleteToken(id),
+        2 Enroll { applicant, stamp },
+        3 Renew { name, public_key, role, report, stamp },
+        4 DeleteMachine(name),
+        5 Rotate { step, generation },
+        6 Tick { clock, time },
     }
     kv::Command {
         0 Put { key, value, flags, mode },

@@ -47,6 +47,7 @@ mod check_results;
 pub mod command;
 mod contents;
 mod copy_on_write;
+pub mod enrollment;
 pub(crate) mod epochs;
 pub mod expiry;
 mod growth;
@@ -87,6 +88,7 @@ use crate::protocol::Protocol;
 
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
+pub use enrollment::Founding;
 pub(crate) use growth::Tier;
 pub(crate) use layout::{grace_entry, split_epoch, with_epoch};
 pub use lock::Delay;
@@ -127,6 +129,7 @@ pub struct Store {
     sessions: Sessions,
     queries: Queries,
     tokens: CopyOnWrite<Tokens>,
+    enrollment: Option<Arc<enrollment::Table>>,
     /// The autopilot settings.
     autopilot: Autopilot,
     /// The active protocol version.
@@ -258,6 +261,7 @@ impl Store {
             Command::Txn(ops) => self.transact(index, ops),
             Command::Prepared(command) => self.prepare(index, command),
             Command::Acl(command) => self.change_tokens(index, command),
+            Command::Enrollment(command) => self.change_enrollment(index, *command),
             Command::Restore { id, step } => self.apply_restore(id, step),
             Command::Upgrade { to } => {
                 if legacy::upgrade_assumes_acl_bootstrap(self.protocol, to) {

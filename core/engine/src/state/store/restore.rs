@@ -192,7 +192,9 @@ impl Store {
         }
         let protocol = image.protocol.max(legacy::OLDEST_BOOTSTRAPPED);
         let mut store = Self { applied: Index(1), shift: min_index.0, protocol, ..Self::default() };
+        let enrollment = image.enrollment().map(|table| Arc::new(table.without_join_tokens()));
         store.replace_with_image(id, image, min_index);
+        store.enrollment = enrollment;
         Some(store)
     }
 
@@ -332,6 +334,7 @@ impl Store {
             sessions,
             queries,
             tokens,
+            enrollment: saved_enrollment,
             autopilot,
             // Keep the active version, which all servers of this cluster support.
             protocol: _,
@@ -356,7 +359,13 @@ impl Store {
         self.catalog = catalog.into_inner().restored(at).into();
         self.sessions = sessions.restored(at);
         self.queries = queries.restored(at);
-        self.tokens = tokens.into_inner().restored(at, &self.tokens, self.protocol).into();
+        let mut tokens = tokens.into_inner().restored(at, &self.tokens, self.protocol);
+        // Keep the authorities and machines, because the servers have the keys of no other authority.
+        if let Some(running) = &mut self.enrollment {
+            running.keep_tokens(&self.tokens, saved_enrollment.as_deref(), &mut tokens);
+            *running = Arc::new(running.without_join_tokens());
+        }
+        self.tokens = tokens.into();
         self.autopilot = autopilot;
         self.restored_at = at;
         self.restored = Some(id);

@@ -156,7 +156,7 @@ impl Store {
             catalog: self.catalog.size(count),
             coordinates: self.catalog.coordinates_size(),
             queries: self.queries.size(count),
-            acl: self.tokens.size(count),
+            acl: self.tokens.size(count) + self.enrollment.as_ref().map_or(0, |table| table.size()),
             results: self.results.size(count),
             tombstones: tombstones + self.catalog.tombstones_size(count),
             restore: self.staging.as_ref().map_or(0, Staging::size),

@@ -129,7 +129,8 @@ impl Store {
     }
 
     /// Returns the token with this accessor.
-    pub(crate) fn token_by_accessor(&self, accessor: Uuid) -> Option<&Token> {
+    #[must_use]
+    pub fn token_by_accessor(&self, accessor: Uuid) -> Option<&Token> {
         self.tokens.by_accessor(accessor)
     }
 

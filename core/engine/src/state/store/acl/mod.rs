@@ -19,11 +19,13 @@
 //! | `own_records.rs` | the records that the first replication would destroy |
 //! | `methods.rs` | auth methods and binding rules |
 //! | `local.rs` | tokens that are not replicated, and tokens by auth method |
+//! | `issued.rs` | the tokens of enrolled machines |
 //! | `login.rs` | commands for auth methods, binding rules, logins and local tokens |
 
 mod change;
 mod changed;
 mod feed;
+mod issued;
 mod local;
 mod login;
 mod methods;

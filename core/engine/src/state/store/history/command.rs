@@ -147,6 +147,7 @@ impl store::Command {
             | Self::EndLockDelays(_)
             | Self::Prepared(_)
             | Self::Acl(_)
+            | Self::Enrollment(_)
             | Self::Upgrade { .. } => false,
             _ => true,
         }

@@ -11,6 +11,7 @@ use crate::api::acl::{
 };
 use crate::api::catalog::{Check, HealthCheckDefinition, Meta, Node, Service, ServiceAddress, ServiceDetails, Weights};
 use crate::api::coordinate::NodeCoordinate;
+use crate::api::enrollment;
 use crate::api::history::Settings;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::{self, Failover, Query, Template};
@@ -207,6 +208,12 @@ structs! {
     Stamp { time, accessor }
     Gap { after, before }
     Mark { index, clock }
+    enrollment::Fingerprint { 0 }
+    enrollment::Authority { certificate }
+    enrollment::Authorities { generation, current, next, previous }
+    enrollment::JoinToken { id, role, uses, uses_left, expires, exec, pin }
+    enrollment::Report { trusted, issuer, keys }
+    enrollment::Machine { name, role, public_key, join_token, exec, accessor, report, renewed_at }
 }
 
 /// Implements [`Field`] for a type that is encoded as another type. The caller supplies the conversions in both
@@ -236,6 +243,10 @@ converted! {
     Behavior as bool {
         |behavior| *behavior == Self::Delete,
         |delete| Some(if delete { Self::Delete } else { Self::Release })
+    }
+    enrollment::Role as bool {
+        |role| *role == Self::Server,
+        |is_server| Some(if is_server { Self::Server } else { Self::Client })
     }
     Option<SessionId> as Option<Uuid> { |session| session.map(|id| id.0), |id| Some(id.map(SessionId)) }
     Option<PeerId> as Option<Uuid> { |agent| agent.map(|id| id.0), |id| Some(id.map(PeerId)) }
@@ -279,6 +290,16 @@ impl<'a> Field<'a> for Option<Uuid> {
             return Err(BadRow::Malformed);
         }
         Ok(exists.then_some(id))
+    }
+}
+
+impl<'a> Field<'a> for [u8; 32] {
+    fn encode(&self, out: &mut impl Output) {
+        out.put(self);
+    }
+
+    fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
+        input.array()
     }
 }
 
@@ -384,6 +405,7 @@ macro_rules! optional {
 }
 
 optional!(Vec<String>, Vec<RuleSet>, Meta, String, CheckLists, Duration, Box<TokenDetails>, RecordKey, Fields<'a>);
+optional!(enrollment::Authority);
 
 impl<'a> Field<'a> for RecordKey {
     fn encode(&self, out: &mut impl Output) {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -19,6 +20,7 @@ use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::state::store::acl::Tokens;
 use crate::state::store::catalog::{Catalog, Name};
+use crate::state::store::enrollment::{self, StoredToken};
 use crate::state::store::epochs::Epoch;
 use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::history::Tracked;
@@ -287,7 +289,10 @@ impl Decoder {
             Kind::Quota => self.store.protocol >= Protocol::V12 && (Kind::Kv..next).contains(&last),
             Kind::KeptQuotaGrace => self.store.protocol >= Protocol::V13 && (Kind::Kv..Kind::Quota).contains(&last),
             Kind::SoftLimits => self.store.protocol >= Protocol::V13 && (Kind::Kv..next).contains(&last),
-            Kind::Ancestors => self.store.protocol >= Protocol::V15 && (Kind::Kv..next).contains(&last),
+            Kind::Ancestors | Kind::Enrollment => {
+                self.store.protocol >= Protocol::V15 && (Kind::Kv..next).contains(&last)
+            }
+            Kind::JoinToken | Kind::Machine => (Kind::Enrollment..=next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -419,10 +424,29 @@ impl Decoder {
             Row::KeptQuotaGrace { is_kept: true } => self.store.quota_grace = QuotaGrace::Kept,
             Row::SoftLimits { only_warn } => self.store.predates_soft_limits = only_warn,
             Row::Ancestors { ids } => self.store.add_ancestors(ids),
+            row @ (Row::Enrollment { .. } | Row::JoinToken { .. } | Row::Machine { .. }) => self.enrollment(row)?,
             Row::Quota { .. } | Row::KeptQuotaGrace { .. } => {}
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())
+    }
+
+    fn enrollment(&mut self, row: Row<'_>) -> Result<(), &'static str> {
+        match (row, self.store.enrollment.as_mut().map(Arc::make_mut)) {
+            (Row::Enrollment { authorities, clock, dns_accessor }, _) => {
+                if authorities.next.is_some() && authorities.previous.is_some() {
+                    return Err("a CA rotation is at two steps at once");
+                }
+                let table = enrollment::Table::new(authorities.into_owned(), clock, dns_accessor);
+                self.store.enrollment = Some(Arc::new(table));
+                Ok(())
+            }
+            (Row::JoinToken { token, hash }, Some(table)) => {
+                table.load_token(StoredToken { token: token.into_owned(), hash })
+            }
+            (Row::Machine { machine }, Some(table)) => table.load_machine(machine.into_owned()),
+            (other, _) => unreachable!("{:?} does not follow the first row of enrollment", other.kind()),
+        }
     }
 
     fn autopilot(&mut self, settings: Autopilot) -> Result<(), &'static str> {

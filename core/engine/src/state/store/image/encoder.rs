@@ -79,6 +79,9 @@ pub(super) enum Next {
     Quota,
     SoftLimits,
     Ancestors,
+    Enrollment,
+    JoinTokens(Option<Uuid>),
+    Machines(Option<Name>),
     End,
     Nothing,
 }
@@ -213,8 +216,11 @@ fn table_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
             chunk.fill_one(Row::SoftLimits { only_warn: true }, Next::SoftLimits, Next::Ancestors)
         }
         Next::SoftLimits => Next::Ancestors,
-        Next::Ancestors if store.ancestors.is_empty() => Next::End,
-        Next::Ancestors => chunk.fill_one(Row::Ancestors { ids: store.ancestors.clone() }, Next::Ancestors, Next::End),
+        Next::Ancestors if store.ancestors.is_empty() => Next::Enrollment,
+        Next::Ancestors => {
+            chunk.fill_one(Row::Ancestors { ids: store.ancestors.clone() }, Next::Ancestors, Next::Enrollment)
+        }
+        Next::Enrollment | Next::JoinTokens(_) | Next::Machines(_) => enrollment_rows(store, next, chunk),
         _ => other_rows(store, next, chunk),
     }
 }
@@ -491,6 +497,28 @@ fn quota_row(store: &Store, chunk: &mut Chunk) -> Next {
         QuotaGrace::Kept => Row::KeptQuotaGrace { is_kept: true },
     };
     chunk.fill_one(row, Next::Quota, Next::SoftLimits)
+}
+
+/// Adds the authorities, join tokens and machines to `chunk` until the chunk is full. Returns the next position.
+fn enrollment_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
+    let Some(table) = store.enrollment() else { return Next::End };
+    match next {
+        Next::JoinTokens(after) => {
+            let rows = table.tokens_after(after.as_ref());
+            let rows = rows.map(|(id, it)| (id, Row::JoinToken { token: Cow::Borrowed(&it.token), hash: it.hash }));
+            chunk.fill(rows, after, Next::JoinTokens, Next::Machines(None))
+        }
+        Next::Machines(after) => {
+            let rows = table.machines_after(after.as_ref());
+            let rows = rows.map(|(name, machine)| (name, Row::Machine { machine: Cow::Borrowed(&**machine) }));
+            chunk.fill(rows, after, Next::Machines, Next::End)
+        }
+        _ => {
+            let authorities = Cow::Borrowed(table.authorities());
+            let totals = Row::Enrollment { authorities, clock: table.clock(), dns_accessor: table.dns_accessor() };
+            chunk.fill_one(totals, Next::Enrollment, Next::JoinTokens(None))
+        }
+    }
 }
 
 /// A chunk that is being filled.

@@ -78,6 +78,9 @@
 //! | 44 | `KeptQuotaGrace` | from protocol 13 on, instead of `Quota` once that suspension is permanent: a flag |
 //! | 45 | `SoftLimits` | from protocol 13 on, if soft memory limits do not lower the quota: a flag |
 //! | 46 | `Ancestors` | from protocol 15 on, if the cluster was rebuilt: the datacenter IDs of its snapshots |
+//! | 47 | `Enrollment` | from protocol 15 on, if the cluster uses enrollment: generation and certificates of the authorities, the cluster's clock, accessor of the DNS token |
+//! | 48 | `JoinToken` | ID, role, initial and remaining uses, expiry, whether it enables named commands, pin, hash of the secret |
+//! | 49 | `Machine` | name, role, public key, join token, whether it may run named commands, accessor of its token, report, time of its last renewal |
 //! | 255 | `End` | number of preceding chunks and rows, checksum of those chunks' checksums |
 //!
 //! New kinds get the next free numbers. Each new field or kind belongs to a [protocol](crate::protocol) version, and

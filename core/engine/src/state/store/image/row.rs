@@ -8,6 +8,7 @@ use super::codec::{Appended, BadRow, Field, Input, Output, Size};
 use crate::api::acl::{AuthMethod, BindingRule, Policy, Role, Token};
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceDetails};
 use crate::api::coordinate::NodeCoordinate;
+use crate::api::enrollment::{Authorities, JoinToken, Machine};
 use crate::api::history::Settings;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::Query;
@@ -110,6 +111,9 @@ rows! {
     44 KeptQuotaGrace { is_kept: bool }
     45 SoftLimits { only_warn: bool }
     46 Ancestors { ids: Vec<Uuid> }
+    47 Enrollment { authorities: Cow<'a, Authorities>, clock: Duration, dns_accessor: Uuid }
+    48 JoinToken { token: Cow<'a, JoinToken>, hash: [u8; 32] }
+    49 Machine { machine: Cow<'a, Machine> }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

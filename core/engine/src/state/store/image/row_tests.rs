@@ -244,6 +244,9 @@ fn later_rows() -> Vec<(Protocol, Row<'static>)> {
         (Protocol::V13, Row::KeptQuotaGrace { is_kept: true }),
         (Protocol::V13, Row::SoftLimits { only_warn: true }),
         (Protocol::V15, Row::Ancestors { ids: vec![ID] }),
+        (Protocol::V15, Row::Enrollment { authorities: filled(), clock: seconds(1), dns_accessor: ID }),
+        (Protocol::V15, Row::JoinToken { token: filled(), hash: [7; 32] }),
+        (Protocol::V15, Row::Machine { machine: filled() }),
     ]
 }
 
