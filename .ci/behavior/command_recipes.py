@@ -23,7 +23,7 @@ from fixture import (
     RULES,
     SECRETS,
 )
-from http_recipes import FILTERS, ONE_SERVER
+from http_recipes import FILTERS, NOT_ENROLLED, ONE_SERVER
 from probes import Detail, Phase
 from scratch import FRESH_GOSSIP_KEY, SPARE_ACCESSOR, SPARE_GOSSIP_KEY, Area
 from setting_values import write_certificates
@@ -46,6 +46,8 @@ class Recipe:
 # The commands and options that are not run, with the reason.
 NOT_RUN = {
     "agent": "configurations.py starts it with each option",
+    "init": "it prepares a new machine; the end-to-end tests run it",
+    "enroll": "it needs a cluster that `init` has founded; the end-to-end tests run it",
     "monitor": "it never exits; GET agent/monitor is compared",
     "watch -changes": "it never exits; GET changes is compared",
     "watch -cursor": "it needs -changes",
@@ -104,6 +106,10 @@ RECIPES = {
     "info": MEASUREMENTS,
     "intention": UNSUPPORTED,
     "join": Recipe((ADDRESSES[SERVER],), scratch.NO_TRACE),
+    "join-token create": Recipe(area=scratch.NO_TRACE, fails=NOT_ENROLLED),
+    "join-token delete": Recipe((ABSENT_ID,), scratch.NO_TRACE, fails=NOT_ENROLLED),
+    "join-token list": Recipe(fails=NOT_ENROLLED),
+    "join-token machines": Recipe(fails=NOT_ENROLLED),
     "keygen": Recipe(detail=Detail.STATUS),
     "keyring": Recipe(
         ("-list", f"-install={FRESH_GOSSIP_KEY}", f"-use={GOSSIP_KEY}", f"-remove={SPARE_GOSSIP_KEY}"), scratch.KEYRING
@@ -162,6 +168,8 @@ RECIPES = {
     "tls cert create": Recipe(
         ("-server -ca=@folder@/consul-agent-ca.pem -key=@folder@/consul-agent-ca-key.pem",), scratch.FILES
     ),
+    "tls rotate-ca": Recipe(area=scratch.NO_TRACE, fails=NOT_ENROLLED),
+    "tls status": Recipe(detail=Detail.JSON),
     "validate": Recipe(("config", "jwt.json")),
     "version": MEASUREMENTS,
     "watch": Recipe(

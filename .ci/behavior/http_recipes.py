@@ -157,6 +157,7 @@ LOCAL_SERVICES = Recipe(objects=("web", "billing"))
 SPARE_LOCAL = Recipe(scratch.LOCAL, ("spare",))
 QUERY_NAMES = Recipe(objects=("app", "@app-query@", "privatebilling", "failover"))
 MEASUREMENTS = Recipe(detail=Detail.FIELDS)
+NOT_ENROLLED = "`lictor init` has not created the cluster"
 ONE_SERVER = "the cluster has one server"
 
 RECIPES = {
@@ -194,6 +195,7 @@ RECIPES = {
     "GET agent/metrics": Recipe(detail=Detail.METRIC_NAMES, phase=Phase.METRICS, also_at_server=True),
     "GET agent/host": MEASUREMENTS,
     "GET agent/members": Recipe(also_at_server=True),
+    "GET agent/tls": Recipe(),
     "PUT agent/join/<address>": Recipe(scratch.NO_TRACE, (ADDRESSES[SERVER], f"{ADDRESSES[SERVER]}:8301")),
     "PUT agent/force-leave/<node>": Recipe(scratch.NO_TRACE, ("ext1", "ext1.dc1")),
     "PUT agent/leave": Recipe(scratch.DEPARTURE, phase=Phase.DEPARTURES, is_slow=True),
@@ -233,6 +235,13 @@ RECIPES = {
     "POST operator/keyring": Recipe(scratch.KEYRING, body={"Key": FRESH_GOSSIP_KEY}),
     "PUT operator/keyring": Recipe(scratch.KEYRING, body={"Key": GOSSIP_KEY}),
     "DELETE operator/keyring": Recipe(scratch.KEYRING, body={"Key": SPARE_GOSSIP_KEY}),
+    "GET operator/enrollment": Recipe(fails=NOT_ENROLLED),
+    "PUT operator/enrollment/rotate": Recipe(
+        scratch.NO_TRACE, body={"Step": "issue", "Generation": 1}, fails=NOT_ENROLLED
+    ),
+    "PUT acl/join-token": Recipe(scratch.NO_TRACE, body={"Role": "client"}, fails=NOT_ENROLLED),
+    "GET acl/join-tokens": Recipe(fails=NOT_ENROLLED),
+    "DELETE acl/join-token/<ID>": Recipe(scratch.NO_TRACE, (ABSENT_ID,), fails=NOT_ENROLLED),
     "GET snapshot": Recipe(detail=Detail.STATUS),
     "PUT snapshot": Recipe(scratch.SNAPSHOT, body="@snapshot", phase=Phase.RESTORES),
     "PUT acl/bootstrap": Recipe(scratch.NO_TRACE, fails="the configuration has a management token"),

@@ -19,7 +19,7 @@ use lictor_core::time::{Duration, Instant};
 use crate::check_schedule::CheckSchedule;
 use crate::clock;
 use crate::disk::{DiskLink, Task};
-use crate::event::{Event, ReplySender};
+use crate::event::{Event, Keyrings, ReplySender};
 use crate::handle::Shared;
 use crate::io::Io;
 use crate::notices::NoticeLog;
@@ -266,6 +266,7 @@ impl Driver {
             }
             // The requester may no longer be waiting.
             Event::Statistics(asker) => drop(asker.send(self.observer.statistics(&self.agent))),
+            Event::Keyrings(asker) => drop(asker.send(Keyrings::from_agent(&self.agent))),
             Event::Shutdown => {
                 self.stopping = Some(Stopping {
                     flushed: self.written,
@@ -363,6 +364,7 @@ impl Driver {
             Output::ReadFile { file, limit } => self.io.read_file(file, limit),
             Output::Background(task) => self.io.run_in_background(task),
             Output::Fetch(fetch) => self.io.fetcher.start(fetch),
+            Output::Handshake(handshake) => self.io.handshakes.start(handshake),
             Output::RunCheck(check) => self.io.checks.start(check),
             Output::CancelCheck(id) => self.io.checks.cancel(id),
             Output::Child(action) => self.io.children.carry_out(action),

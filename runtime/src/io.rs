@@ -12,6 +12,7 @@ use crate::check_runner::CheckRunner;
 use crate::descriptors::Share;
 use crate::fetch::Fetcher;
 use crate::gossip::Pool;
+use crate::handshakes::Handshakes;
 use crate::panic_abort::AbortOnPanic;
 use crate::process::children::Children;
 use crate::resolve::Resolver;
@@ -50,6 +51,7 @@ pub(crate) struct Io {
     pub(crate) wan: Option<GossipIo>,
     pub(crate) checks: CheckRunner,
     pub(crate) fetcher: Fetcher,
+    pub(crate) handshakes: Handshakes,
     pub(crate) children: Children,
     resolver: Resolver,
     tasks: TaskTracker,
@@ -71,6 +73,7 @@ impl Io {
     ) -> io::Result<Self> {
         let wan_source = wan.as_ref().map(UdpSocket::local_addr).transpose()?.map_or(source, Source::new);
         Ok(Self {
+            handshakes: Handshakes::new(tasks.clone(), source, protection.tls.clone()),
             peers: Peers::new(tasks.runtime().clone(), Share::Outbound.size(), protection)
                 .connecting_from(source, wan_source)
                 .sharing(server_port)

@@ -9,6 +9,7 @@ use lictor_core::migration::survey::Survey;
 use lictor_runtime::CheckTls;
 use lictor_runtime::dns::Soa;
 
+use crate::plan::enrollment::Enrollment;
 use crate::plan::{Address, Plan};
 use crate::running::Certificates;
 use crate::settings::files::{self, Format};
@@ -67,6 +68,17 @@ pub struct Placement {
     pub dns: Vec<SocketAddr>,
 }
 
+impl Placement {
+    pub(crate) fn new(plan: Plan) -> Self {
+        Self {
+            config: plan.planned_config(),
+            http: plan.http.iter().filter_map(Address::tcp).collect(),
+            https: plan.https.iter().filter_map(Address::tcp).collect(),
+            dns: plan.dns.addresses,
+        }
+    }
+}
+
 /// Returns the name and the addresses that an agent would have on this machine.
 ///
 /// # Errors
@@ -77,13 +89,7 @@ pub fn placement(paths: &[PathBuf], format: &str) -> Result<Placement, String> {
     if let Some(why) = cannot_start {
         return Err(why);
     }
-
-    Ok(Placement {
-        config: plan.planned_config(),
-        http: plan.http.iter().filter_map(Address::tcp).collect(),
-        https: plan.https.iter().filter_map(Address::tcp).collect(),
-        dns: plan.dns.addresses,
-    })
+    Ok(Placement::new(plan))
 }
 
 /// Lictor's reading of the settings that can mean something else to Consul.
@@ -167,6 +173,9 @@ fn load_with(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Resul
         plan_for(config)
     })?;
     plan.warnings.extend(cannot_start.clone());
+    if !Secrets::from_environment().has_join_token() {
+        plan.warnings.extend(plan.enrollment.as_ref().and_then(Enrollment::obstacle));
+    }
     if let Some(why) = plan.start_error {
         return Err(why);
     }
@@ -175,7 +184,10 @@ fn load_with(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Resul
     let certificates = Certificates::load_reporting(&plan, &mut |warning| certificate_faults.push(warning))?;
     let inspection = certificates.inspect();
     let mut warnings = [files.warnings, plan.warnings.clone(), certificate_faults.clone()].concat();
-    warnings.extend(inspection.conditions().iter().map(|it| it.describe("this agent", inspection.time_of_day)));
+    let settings = &plan.core.settings;
+    let is_alone = (settings.bootstrap || settings.bootstrap_expect == 1) && plan.core.gossip.retry_join.is_empty();
+    let conditions = inspection.conditions().into_iter().chain(inspection.own_lockout(plan.core.server && !is_alone));
+    warnings.extend(conditions.map(|condition| condition.describe("this agent", inspection.time_of_day)));
     Ok(Loaded { plan, cannot_start, warnings, certificate_faults })
 }
 

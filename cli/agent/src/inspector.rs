@@ -26,6 +26,8 @@ const LOGGED: &[Kind] = &[
     Kind::CertificateExpiry,
     Kind::HttpsExpiry,
     Kind::CaExpiry,
+    Kind::Lockout,
+    Kind::Renewal,
     Kind::ServerName,
     Kind::Datacenter,
     Kind::SmallServer,

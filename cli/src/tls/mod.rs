@@ -1,8 +1,10 @@
-//! `lictor tls`: creates the certificate authority (CA) and the certificates of a cluster.
+//! `lictor tls`: creates the certificate authority (CA) and the certificates of a cluster, and checks those in use.
 
 mod ca;
 mod cert;
 mod files;
+mod rotate;
+mod status;
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -31,6 +33,8 @@ pub(crate) struct Args {
 enum Commands {
     Ca(Ca),
     Cert(Cert),
+    RotateCa(rotate::Args),
+    Status(status::Args),
 }
 
 /// Creates a certificate authority (CA)
@@ -61,6 +65,8 @@ enum CertCommands {
 
 pub(crate) fn run(args: Args) -> ExitCode {
     error::status(match args.command {
+        Commands::Status(args) => return status::run(args),
+        Commands::RotateCa(args) => rotate::run(args),
         Commands::Ca(Ca { command: CaCommands::Create(args) }) => ca::create(&args),
         Commands::Cert(Cert { command: CertCommands::Create(args) }) => cert::create(&args),
     })

@@ -200,6 +200,34 @@ pub enum Input {
     /// The TLS settings that concern the servers' name. A driver with TLS sends them before any other input, and after a
     /// reload.
     ServerName(NameSettings),
+    /// The tokens and gossip keys of an enrolled agent. A driver sends them at the start, and after a renewal.
+    Credentials(Box<Update>),
+    /// The answer to [`Output::Handshake`].
+    Handshake {
+        /// The ID of the handshake.
+        id: u64,
+        /// The result.
+        findings: Box<crate::api::tls::Findings>,
+    },
+}
+
+/// The part of an enrolled agent's credentials that the engine uses.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Update {
+    /// The agent token. A token from the configuration or the API takes precedence.
+    pub agent_token: String,
+    /// The token for DNS queries. A token from the configuration or the API takes precedence.
+    pub dns_token: String,
+    /// A replacement for the keyring of the LAN pool.
+    pub lan: Option<crate::gossip::Keyring>,
+    /// A replacement for the keyring of the WAN pool.
+    pub wan: Option<crate::gossip::Keyring>,
+}
+
+impl std::fmt::Debug for Update {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Update").field("lan", &self.lan).field("wan", &self.wan).finish_non_exhaustive()
+    }
 }
 
 /// The TLS settings from which an agent decides whether servers must prove the name `server.<datacenter>.<domain>`.
@@ -248,6 +276,18 @@ impl Fetch {
     /// The start of the error that a driver reports if the body exceeds [`limit`](Self::limit). The agent does not
     /// treat this error as an outage of the server.
     pub const TOO_LARGE: &str = "the response exceeds the limit";
+}
+
+/// A trial TLS handshake with an agent of this datacenter, on a new connection that carries no message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Handshake {
+    /// The ID, which the answer must include.
+    pub id: u64,
+    /// The peer's address. With `None`, the driver describes its own certificate and CAs instead.
+    pub to: Option<SocketAddr>,
+    /// Whether the peer is a server.
+    pub is_server: bool,
 }
 
 /// An action for the driver to carry out.
@@ -361,4 +401,6 @@ pub enum Output {
     },
     /// Warns the operator of a problem with the identity of this agent or another one. No action is required.
     Identity(crate::identity::Event),
+    /// Tries a TLS handshake with the current certificates; answered by [`Input::Handshake`] within a few seconds.
+    Handshake(Handshake),
 }

@@ -6,10 +6,12 @@ use lictor_core::api::{ReadMeta, Reply, Response};
 use crate::endpoints::acl::TokenIdJson;
 use crate::endpoints::agent::check::LocalChecksJson;
 use crate::endpoints::agent::service::ServicesJson;
-use crate::endpoints::agent::{info, members};
+use crate::endpoints::agent::{info, members, tls};
 use crate::endpoints::event::{self};
 use crate::endpoints::query::{IdJson, QueryJson};
-use crate::endpoints::{acl, catalog, coordinate, exec, health, keyring, kv, operator, query, session, status, txn};
+use crate::endpoints::{
+    acl, catalog, coordinate, enrollment, exec, health, keyring, kv, operator, query, session, status, txn,
+};
 use crate::form::Shape;
 use crate::options::Options;
 use crate::response::{self, HttpResponse, Target};
@@ -71,6 +73,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         Response::Peers(peers) => response::json(peers, target),
         Response::AgentInfo(agent) => response::json(&info::agent_info(agent, options), target),
         Response::Members(members) => response::json(&members::members(members, shape == Shape::AllTags), target),
+        Response::TlsStatus(report) => response::json(&tls::report(report), target),
         Response::Joined(members) => response::json(members, target),
         Response::LocalServices(services) => response::json(&ServicesJson(services, datacenter), target),
         Response::LocalChecks(checks) => response::json(&LocalChecksJson(checks), target),
@@ -97,6 +100,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
             Ok(rings) => response::json(&rings, target),
             Err(refusal) => refusal.into_response(),
         },
+        Response::Enrollment(answer) => enrollment::respond(answer, target),
         Response::Inbox(inbox) => response::json(&ExecInboxJson::from(*inbox), target),
         Response::Collected(pieces) => response::json(&exec::output::pieces(pieces), target),
         Response::Health(health) => {
@@ -115,9 +119,6 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         | Response::CaughtUpAt(_)
         | Response::AclChanges(_)
         | Response::Activity(_)
-        | Response::TokenUnchanged => response::plain(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "the agent returned an internal response that has no HTTP representation",
-        ),
+        | Response::TokenUnchanged => response::plain(StatusCode::INTERNAL_SERVER_ERROR, response::NO_REPRESENTATION),
     }
 }

@@ -221,6 +221,10 @@ routes! {
         /// has failed.
         LIST_MEMBERS = GET "agent/members" => agent::members,
             params: "wan all-tags filter", reply: "Member[]", needs: "`node:read`†", page: "internals/gossip.md";
+        /// Tries a new TLS handshake with each agent of the datacenter, or with those whose names begin with `?node`.
+        READ_TLS_STATUS = GET "agent/tls" => agent::tls::status,
+            params: "node", reply: "TlsStatus", needs: "`agent:read` and `node:read`†",
+            page: "reference/status.md#tls-status";
         /// Makes this agent join a cluster. `<address>` is the address of any agent in that cluster.
         JOIN = PUT "agent/join/<address>" => agent::join,
             params: "wan", reply: "empty", needs: "`agent:write`†", page: "guide/operating.md#starting-a-cluster";
@@ -590,6 +594,26 @@ routes! {
         /// Deletes the token that was sent with the request. The token must have been created by `POST /v1/acl/login`.
         LOG_OUT = POST "acl/logout" => login::logout,
             params: "dc", reply: "boolean", page: "guide/login.md";
+    }
+
+    "Enrollment", page: "guide/enrollment.md" {
+        /// Creates a [join token](#enrollment-fields). Only this response contains the token's text.
+        CREATE_JOIN_TOKEN = PUT "acl/join-token" => enrollment::create_token,
+            params: "dc", body: "JoinTokenDefinition?", reply: "CreatedJoinToken", errors: &[409], needs: "`acl:write`";
+        /// Lists the join tokens, without their secrets.
+        LIST_JOIN_TOKENS = GET "acl/join-tokens" => enrollment::tokens,
+            params: "dc", reply: "JoinToken[]", errors: &[409], needs: "`acl:read`";
+        /// Deletes a join token. The machines that it has enrolled stay enrolled.
+        DELETE_JOIN_TOKEN = DELETE "acl/join-token/<ID>" => enrollment::delete_token,
+            params: "dc", reply: "boolean", errors: &[404, 409], needs: "`acl:write`";
+        /// Returns the CAs, the enrolled machines and the [progress of a rotation](#enrollment-state).
+        READ_ENROLLMENT = GET "operator/enrollment" => enrollment::state,
+            params: "dc", reply: "EnrollmentState", errors: &[409], needs: "`acl:read`";
+        /// Takes one [step](#enrollment-fields) of a CA rotation. Returns 409 while an obstacle remains, or if the
+        /// generation has changed. Only a server of the datacenter accepts the step `begin`.
+        ROTATE_CA = PUT "operator/enrollment/rotate" => enrollment::rotate,
+            params: "dc", body: "RotationStep", reply: "Authorities", errors: &[409], needs: "`acl:write`",
+            page: "guide/enrollment.md#rotating-the-ca";
     }
 
     "Legacy tokens (Consul 0.7)", page: "guide/acl.md#tokens-of-consul-07" {

@@ -97,6 +97,17 @@ impl Material {
         Self { issued: issued.filter(|_| self.identity.is_none()), ..self }
     }
 
+    /// Adds an enrolled agent's CAs, of which the first signs, and its certificate unless one was loaded from a file.
+    pub(crate) fn with_enrolled(mut self, certificate: CertifiedKey, authorities: &[Vec<u8>]) -> Self {
+        self.identity.get_or_insert_with(|| Arc::new(certificate));
+        if let Some(signing) = authorities.first() {
+            let roots = self.roots.get_or_insert_with(|| Arc::new(RootCertStore::empty()));
+            Arc::make_mut(roots).add_parsable_certificates(authorities.iter().map(|der| der.as_slice().into()));
+            self.ca_validity = validity(signing).into_iter().chain(self.ca_validity).min();
+        }
+        self
+    }
+
     /// Returns whether there is a certificate to present. Also returns `true` if the certificate will come from
     /// `auto_encrypt` but has not been issued yet.
     pub(super) const fn has_identity(&self) -> bool {
@@ -115,7 +126,7 @@ impl Material {
     pub fn warning(&self) -> Option<String> {
         let (certificate, intermediates) = self.identity.as_ref()?.cert.split_first()?;
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
-        // This agent need not trust its own issuer, so an unknown issuer causes no warning.
+        // Only some agents must trust their own issuer. `Inspection::own_lockout` decides which.
         let no_roots = RootCertStore::empty();
         let verified = verify_server_cert_signed_by_trust_anchor(
             &parsed,

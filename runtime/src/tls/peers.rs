@@ -1,6 +1,8 @@
 //! Configures TLS between agents. This module defines what each side requires of the other, and which role a
 //! certificate proves.
 
+mod trial;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -19,6 +21,7 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+pub(crate) use self::trial::Trial;
 use super::material::ClientCertificates;
 use super::rejections::{Rejected, Rejections};
 use super::trust::Trust;
@@ -113,6 +116,10 @@ struct Configurations {
     inbound: Option<Arc<ServerConfig>>,
     /// The configurations for outbound connections, or `None` if they are not encrypted.
     outbound: Option<Outbound>,
+    /// The value of [`Inspection::tls_revision`].
+    revision: Option<u64>,
+    /// The value of [`Inspection::distrusts_own`].
+    distrusts_own: bool,
 }
 
 #[derive(Debug)]
@@ -171,6 +178,9 @@ impl PeerTls {
 
     /// Records in `inspection` whether certificates are refused, and whether `auto_encrypt` is failing.
     pub fn inspect(&self, inspection: &mut Inspection) {
+        let configurations = self.0.configurations.load();
+        inspection.tls_revision = configurations.revision;
+        inspection.distrusts_own = configurations.distrusts_own;
         inspection.is_refused = self.rejections().has(Rejected::Own);
         inspection.refuses_peer = self.rejections().has(Rejected::Peer);
         inspection.unrenewed = self.issued().filter(|issued| issued.is_failing()).map(|issued| issued.time_left());
@@ -379,7 +389,9 @@ impl Configurations {
             let to_agents = material.client_builder().dangerous().with_custom_certificate_verifier(Arc::new(any_name));
             Outbound { to_agents: material.with_identity(to_agents), to_servers: material.client_trusting(roots) }
         });
-        Ok(Self { policy: policy.clone(), material, inbound, outbound })
+        let revision = policy.requires_tls().then(|| trial::revision(policy, &material));
+        let distrusts_own = policy.requires_tls() && trial::distrusts_own(&material);
+        Ok(Self { policy: policy.clone(), material, inbound, outbound, revision, distrusts_own })
     }
 
     fn name_settings(&self, server_name: &str) -> NameSettings {

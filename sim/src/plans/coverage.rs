@@ -34,10 +34,10 @@ const RARE_RULES: &str = "
     access/report- budget/replies-sent-once bystander/leaves-stale-server bystander/staleness-reported
     calls/current-server-used casualty/agent-named casualty/node-removed casualty/session-follows-machine catch-up/
     checks/stored-once-there-is-space disk/deleted-files-rewritten disk/no-false-loss disk/rot-is-not-torn
-    dns/survives-paused-datacenter exec/stream-lasts fast-path/leader-can-write fast-path/no-error-with-leader
-    fast-path/succession identity/pools-stay-apart metrics/ paging/blocks-until-change raft/deaf- rate/
-    registration/backoff-ends restore/ scaling/removal-confirmed scaling/successor-promoted shutdown/
-    wan/newcomer-gets-no-requests watch/wakes-without-faults";
+    dns/survives-paused-datacenter enrollment/ exec/stream-lasts fast-path/leader-can-write
+    fast-path/no-error-with-leader fast-path/succession identity/pools-stay-apart metrics/
+    paging/blocks-until-change raft/deaf- rate/ registration/backoff-ends restore/ scaling/removal-confirmed
+    scaling/successor-promoted shutdown/ wan/newcomer-gets-no-requests watch/wakes-without-faults";
 
 /// The number of consecutive seeds of `mixed` that must check every expected rule. They miss a rule with a probability
 /// below one in a million, even if only 1 in 200 seeds checks it.
@@ -127,9 +127,15 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "acl-admin" => counts.extend(groups(&["acl records", "agent tokens", "permissions"])),
         "login" => counts.push(("login", stats.group("login"))),
         "operations" => counts.push(("load", stats.group("load"))),
+        "enrollment" => {
+            let checks = |rule| (rule, stats.rules.get(rule).map_or(0, |count| count.checked));
+            counts.push(("enrollment", stats.group("enrollment")));
+            counts.push(("rules", RULES.lines().filter(|rule| rule.starts_with("enrollment/")).map(checks).collect()));
+        }
         "expiry" => counts.push(("expiry", stats.group("expiry"))),
         "checks" => counts.push(("checks", stats.group("checks"))),
         "backups" => counts.extend(groups(&["backups", "audit"])),
+        "handshakes" => counts.extend(groups(&["handshakes"])),
         "limits" => counts.extend(groups(&["component tests"])),
         "startup" => counts.extend(groups(&["component tests", "certificates"])),
         "components" => {

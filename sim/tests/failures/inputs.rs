@@ -11,7 +11,7 @@ use lictor_sim::{CheckOutcome, Checker, Phase, Plan, Simulation, World};
 use lictor_tests::require_full_size;
 
 /// Where to look for the less common inputs: the kind, a scenario, and a text in the JSON of the promising plans.
-const SOURCES: [(&str, &str, &str); 22] = [
+const SOURCES: [(&str, &str, &str); 24] = [
     ("Backlog", "mixed", "\"crowd\""),
     ("Drain", "mixed", "\"graceful_restart\""),
     ("Discovered", "mixed", "\"discovers\":true"),
@@ -20,9 +20,11 @@ const SOURCES: [(&str, &str, &str); 22] = [
     ("ReconnectTimeout", "mixed", "\"reconnect_timeout_ms\":5000"),
     ("ServerName", "mixed", "\"server_names\""),
     ("Backups", "backups", ""),
+    ("Handshake", "handshakes", ""),
     ("CheckSettings", "checks", "\"default_timeout_ms\""),
     ("CheckDone", "checks", ""),
     ("Child", "exec", ""),
+    ("Credentials", "enrollment", ""),
     ("Fetched", "login", ""),
     ("FileRead", "acl-admin", ""),
     ("Wan", "wan", ""),

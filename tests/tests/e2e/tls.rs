@@ -2,6 +2,7 @@
 
 mod authorities;
 mod server_names;
+mod status;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -29,6 +29,7 @@ impl Agent {
         self.storage.handle_free_space(&self.cx, inspection.disk.map(|disk| disk.free_bytes));
 
         let mut conditions = inspection.conditions();
+        conditions.extend(self.lockout_conditions(inspection));
         // A cause that lies elsewhere could make all client agents gossip these conditions at once.
         if self.cx.config.server {
             if self.has_stale_replica() || self.replication_status().is_some_and(|status| status.error.is_some()) {
@@ -84,7 +85,7 @@ impl Agent {
         conditions.sort();
         self.diagnosis.conditions.clone_from(&conditions);
 
-        conditions.retain(|condition| condition.kind != Kind::Clock || self.may_gossip_clock());
+        conditions.retain(|it| !matches!(it.kind, Kind::Clock | Kind::Lockout) || self.may_gossip(it.kind));
         // One server's firewall affects all client agents, so only servers gossip it.
         conditions.retain(|condition| self.cx.config.server || condition.kind != Kind::ServerPort);
         if conditions != self.membership.conditions {
@@ -93,11 +94,11 @@ impl Agent {
         }
     }
 
-    /// Returns whether this agent may gossip that its clock is wrong. If the servers share a wrong time, all client
-    /// agents would do so.
-    fn may_gossip_clock(&self) -> bool {
-        let is_gossiped = self.membership.conditions.iter().any(|condition| condition.kind == Kind::Clock);
-        let is_named = |member: &&Member| member.status().is_live() && advertises(&member.tags, Kind::Clock);
+    /// Returns whether this agent may gossip a problem that all client agents can have at once, such as a clock that
+    /// differs from those of the servers.
+    fn may_gossip(&self, kind: Kind) -> bool {
+        let is_gossiped = self.membership.conditions.iter().any(|condition| condition.kind == kind);
+        let is_named = |member: &&Member| member.status().is_live() && advertises(&member.tags, kind);
         self.cx.config.server || is_gossiped || self.membership.gossip.members().filter(is_named).count() < NAMED_AGENTS
     }
 

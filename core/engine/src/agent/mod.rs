@@ -33,6 +33,7 @@
 //! | `floor.rs` | refuses agents that are too old |
 //! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
 //! | `serving/` | serves calls; `calls/` has the table of open calls and the logic that does not need the agent |
+//! | `handshakes.rs` | tries new TLS connections, for `lictor tls status` and the warning of a lockout |
 //! | `replication.rs` | connects raft to the disk and to other servers |
 //!
 //! To follow the path of a write, read `serving/advance.rs` and then `batch.rs`.
@@ -55,6 +56,7 @@ mod file_tasks;
 mod floor;
 mod founding;
 mod handover;
+mod handshakes;
 mod leadership;
 mod login;
 mod machines;
@@ -110,7 +112,7 @@ use crate::id::{CallId, PeerId, Term, WriteSeq};
 use crate::io::{Input, Output};
 use crate::peers::rpc::Body;
 use crate::protocol::Protocol;
-use crate::raft::{InitialState, Raft, Status};
+use crate::raft::{Configuration, InitialState, Raft, Status};
 use crate::rare::Odds;
 use crate::recovery::{Recovered, bootstrap};
 use crate::rng::Rng;
@@ -195,6 +197,9 @@ impl Agent {
     /// [`recover`](crate::recovery::recover).
     #[must_use]
     pub fn start(mut config: Config, seed: u64, mut recovered: Recovered, now: Instant) -> Self {
+        if recovered.founds_alone() {
+            config.bootstrap = Some(Configuration::new([(config.id, config.address)]));
+        }
         if recovered.must_rejoin {
             // The server has lost its log, so it must get the log from its cluster instead of bootstrapping a new one.
             config.bootstrap = None;
@@ -374,7 +379,9 @@ impl Agent {
             Input::ReconnectTimeout(timeout) => self.membership.advertise_reconnect_timeout(&self.cx, timeout),
             Input::CheckSettings(settings) => self.services.registrations.set_check_settings(settings),
             Input::ServerName(settings) => self.membership.set_name_settings(&mut self.cx, settings),
+            Input::Credentials(update) => self.handle_credentials(*update),
             Input::Backlog(is_full) => self.calls.set_backlog(now, is_full),
+            Input::Handshake { id, findings } => self.handle_handshake(id, *findings),
             Input::Drain => self.begin_draining(),
             Input::Timeout => {}
         }

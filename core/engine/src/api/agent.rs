@@ -125,11 +125,15 @@ pub enum Request {
     AuthorizeCertificate(String),
     /// Changes the tags, metadata or weights of a service, and leaves its checks alone.
     UpdateService(Box<ServiceUpdate>),
+    /// Tries a new TLS handshake with each member whose name begins with this prefix.
+    TlsStatus(String),
 }
 
 describe! {
     Request;
     "agent.agent_info": Self::AgentInfo =>
+        kind: LocalRead, need: ReadAgent, objects: [];
+    "agent.tls_status": Self::TlsStatus(_) =>
         kind: LocalRead, need: ReadAgent, objects: [];
     "agent.members": Self::Members { .. } =>
         kind: LocalRead, need: AgentToken, objects: [], path: at("agent/members", "");

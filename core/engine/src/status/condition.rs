@@ -1,5 +1,6 @@
 //! The problems that one agent can have, and their encoding in a gossip tag.
 
+use crate::api::tls::Fault;
 use crate::gossip::{Identity, Tags};
 
 /// The name of the tag. Its value is a comma-separated list. Each item is the letter of a [`Kind`], in uppercase for a
@@ -83,10 +84,16 @@ kinds! {
     CertificateRefused = 'r', "certificate-refused", "Refused certificate";
     /// The agent refuses a peer's certificate.
     PeerRefused = 'p', "peer-certificate-refused", "Refused peer";
+    /// A new TLS connection between the agent and a peer would fail, although the open ones may still work.
+    Lockout = '5', "restart-lockout", "Lockout at restart";
     /// A server's certificate lacks the name that its datacenter verifies.
     ServerName = '9', "server-name", "Server name";
     /// No server has answered the last `auto_encrypt` request with a certificate.
     AutoEncrypt = 'e', "auto-encrypt", "Automatic certificate";
+    /// The cluster does not know an enrolled agent, or the agent trusts none of the cluster's CAs.
+    EnrollAgain = '0', "enroll-again", "Enrollment";
+    /// An enrolled agent's renewal is overdue.
+    Renewal = '6', "renewal", "Renewal";
     /// The ACL replica does not follow the primary datacenter.
     Replication = 't', "acl-replication", "ACL replication";
     /// Scheduled snapshots fail.
@@ -133,6 +140,24 @@ kinds! {
     Unenforced = 'z', "unauthenticated-peers", "Unauthenticated peers";
 }
 
+impl Kind {
+    /// Returns whether the problem concerns the certificates for connections between agents.
+    pub(crate) const fn concerns_peer_tls(self) -> bool {
+        matches!(
+            self,
+            Self::CertificateExpiry
+                | Self::CaExpiry
+                | Self::CertificateRefused
+                | Self::PeerRefused
+                | Self::Lockout
+                | Self::ServerName
+                | Self::AutoEncrypt
+                | Self::EnrollAgain
+                | Self::Renewal
+        )
+    }
+}
+
 /// A current problem of one agent. The most important conditions sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -155,6 +180,20 @@ impl Condition {
     pub(crate) const DISOWNED: &str = "lost";
     /// The detail of [`Kind::DataFiles`] if the disk has no space for the lost files.
     pub(crate) const NO_SPACE: &str = "full";
+
+    /// The prefix of the peer's name in the detail of [`Kind::Lockout`] if that peer refuses the agent.
+    pub(super) const REFUSED_BY: char = '<';
+    /// The prefix of the peer's name in the detail of [`Kind::Lockout`] if the agent refuses that peer.
+    pub(super) const REFUSES: char = '>';
+
+    /// Creates the report of a failed handshake with `peer`.
+    pub(crate) fn lockout(fault: Fault, peer: &str) -> Self {
+        let prefix = match fault {
+            Fault::Refused => Self::REFUSED_BY,
+            Fault::Refuses => Self::REFUSES,
+        };
+        Self { level: Level::Failing, kind: Kind::Lockout, detail: format!("{prefix}{peer}") }
+    }
 
     /// Returns the conditions that a member advertises. Skips the kinds of later releases.
     pub(crate) fn of_tags(tags: &Tags) -> impl Iterator<Item = Self> {

@@ -69,8 +69,17 @@ pub struct Inspection {
     pub is_refused: bool,
     /// Whether this agent refuses a peer's certificate.
     pub refuses_peer: bool,
+    /// A checksum of the certificate, the CAs and the `verify_*` settings, or `None` if the agent does not require TLS.
+    /// After a change, the agent tries handshakes with its peers.
+    pub tls_revision: Option<u64>,
+    /// Whether the agent requires TLS, but trusts no CA that has issued its own certificate.
+    pub distrusts_own: bool,
     /// The remaining validity of the `auto_encrypt` certificate, if the last request for a new one failed.
     pub unrenewed: Option<Duration>,
+    /// The remaining validity of an enrolled agent's certificate, if its renewal is overdue and has failed.
+    pub overdue: Option<Duration>,
+    /// Whether the cluster has refused to renew this agent's credentials.
+    pub must_enroll: bool,
     /// Whether the audit log cannot be written.
     pub is_audit_failing: bool,
     /// Whether the audit log cannot be rotated.
@@ -82,6 +91,13 @@ pub struct Inspection {
 }
 
 impl Inspection {
+    /// Returns the warning for a server that does not trust its own certificate. A client agent or a single server
+    /// needs no such trust, because servers and client agents may have separate CAs.
+    #[must_use]
+    pub fn own_lockout(&self, has_other_servers: bool) -> Option<Condition> {
+        (self.distrusts_own && has_other_servers).then(|| Condition::new(Level::Warning, Kind::Lockout))
+    }
+
     /// Returns the problems that the inspection shows.
     #[must_use]
     pub fn conditions(&self) -> Vec<Condition> {
@@ -98,6 +114,8 @@ impl Inspection {
             (self.is_refused, Level::Failing, Kind::CertificateRefused),
             (self.refuses_peer, Level::Failing, Kind::PeerRefused),
             (self.unrenewed.is_some(), Level::failing_if(self.unrenewed == Some(Duration::ZERO)), Kind::AutoEncrypt),
+            (self.must_enroll, Level::Failing, Kind::EnrollAgain),
+            (self.overdue.is_some(), Level::failing_if(self.overdue == Some(Duration::ZERO)), Kind::Renewal),
             (self.is_audit_failing, Level::Failing, Kind::Audit),
             (self.is_audit_rotation_failing, Level::Warning, Kind::AuditRotation),
             (self.lost_audit_records > 0, Level::Warning, Kind::AuditLoss),

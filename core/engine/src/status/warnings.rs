@@ -42,7 +42,10 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::OtherCluster => "Agents of another cluster were refused.",
         Kind::CertificateExpiry | Kind::HttpsExpiry | Kind::CaExpiry => "A certificate must be replaced now.",
         Kind::CertificateRefused | Kind::PeerRefused | Kind::ServerName => "A certificate is refused.",
+        Kind::Lockout => "A restart would lock an agent out.",
         Kind::AutoEncrypt => "A client agent has no certificate.",
+        Kind::EnrollAgain => "An agent must enroll again.",
+        Kind::Renewal => "An agent's certificate has expired.",
         Kind::Replication => "ACL replication is failing.",
         Kind::Backup | Kind::BackupOverdue => "Scheduled snapshots are not being saved.",
         Kind::Audit | Kind::AuditRotation | Kind::AuditLoss => "An audit log is failing.",
@@ -272,6 +275,7 @@ impl Condition {
                 format!("The TLS certificate of {who} is refused by a peer. Check its CA, its names and the clocks.")
             }
             Kind::PeerRefused => format!("A peer's TLS certificate is refused by {who}. The log there names the peer."),
+            Kind::Lockout => self.describe_lockout(who),
             Kind::ServerName => {
                 let name = if self.detail.is_empty() { "of servers" } else { &self.detail };
                 format!(
@@ -281,6 +285,11 @@ impl Condition {
                 )
             }
             Kind::AutoEncrypt => format!("No server issues a certificate to {who}. The log there gives the reason."),
+            Kind::EnrollAgain => format!(
+                "The cluster refuses the identity of {who}, which must enroll again. Stop the agent, and run \
+                 `lictor enroll` with a new join token."
+            ),
+            Kind::Renewal => format!("No leader renews the certificate of {who}. The log there gives the reason."),
             Kind::Replication if self.level == Level::Warning => format!(
                 "The replication token is missing on {who}. Set acl.tokens.replication there, or requests can be \
                  denied during an outage of the primary datacenter."
@@ -369,6 +378,20 @@ impl Condition {
                 )
             }
         }
+    }
+
+    fn describe_lockout(&self, who: &str) -> String {
+        const REMEDY: &str = "Run `lictor tls status`, and correct ca_file or cert_file before you restart an agent.";
+        let problem = if self.level == Level::Warning {
+            format!("The TLS certificate of {who} is not from a CA in its own ca_file, so other servers may refuse it")
+        } else if let Some(peer) = self.detail.strip_prefix(Self::REFUSED_BY) {
+            format!("The TLS certificate of {who} is refused by {peer} on new connections")
+        } else if let Some(peer) = self.detail.strip_prefix(Self::REFUSES) {
+            format!("The TLS certificate of {peer} is refused by {who} on new connections")
+        } else {
+            format!("New TLS connections between {who} and a peer fail")
+        };
+        format!("{problem}. {REMEDY}")
     }
 
     fn describe_large_packets(&self, who: &str) -> String {

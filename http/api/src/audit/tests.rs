@@ -138,6 +138,7 @@ fn agent() {
     check(Redefine(Box::default()), "write agent.redefine");
     check(SetLogLevel("debug".into()), "write agent.set_log_level");
     check(Reconfigure(Box::default()), "write agent.reconfigure");
+    check(TlsStatus("n".into()), "read agent.tls_status");
     check(AuthorizeCertificate("n".into()), "read agent.authorize_certificate");
     for (which, name) in [
         (AgentToken::Default, "default"), (AgentToken::Agent, "agent"), (AgentToken::Recovery, "recovery"),
@@ -284,6 +285,22 @@ fn legacy_and_internal_acl_requests() {
 
 #[test]
 #[rustfmt::skip]
+fn enrollment() {
+    use lictor_core::api::enrollment::{Enrollment, Renewal, Request::*, Role, Rotation, Step, TokenSpec};
+
+    let spec = TokenSpec { role: Role::Server, uses: 1, ttl: Duration::ZERO, exec: false };
+    let enrollment = Enrollment { token: ID, name: "n".into(), ..Default::default() };
+    check(CreateToken(spec), "write enrollment.create_token");
+    check(ListTokens, "read enrollment.list_tokens");
+    check(DeleteToken { id: ID }, "write enrollment.delete_token join-token=12345678-***");
+    check(ReadState, "read enrollment.read_state");
+    check(Rotate(Rotation { step: Step::Issue, generation: 2, force: false }), "write enrollment.rotate");
+    check(Enroll(enrollment), "write enrollment.enroll join-token=12345678-*** node=n");
+    check(Renew(Renewal { name: "n".into(), ..Default::default() }), "write enrollment.renew node=n");
+}
+
+#[test]
+#[rustfmt::skip]
 fn acl_queries() {
     let query = |query| acl::Request::Query { query, read: read() };
     check(query(Query::Own("secret".into())), "read acl.query");
@@ -329,4 +346,33 @@ fn acl_changes() {
     check(AuthChange::Login(acl::Login::new("m", "jwt")), "write acl.auth.login auth-method=m");
     check(AuthChange::Login(acl::Login::new("jwt", "jwt")), "write acl.auth.login auth-method=***");
     check(AuthChange::Logout("secret".into()), "write acl.auth.logout");
+}
+
+#[test]
+fn entrance_records_name_the_machine_and_contain_no_secret() {
+    use lictor_core::api::enrollment::{Enrollment, Refusal, Renewal, Request, Secret};
+    use lictor_core::api::{Reply, Response};
+
+    let record = |request: Request, reply: Reply| {
+        let line = Entry::from_entrance(SystemTime::UNIX_EPOCH, "10.0.0.7:1".to_owned(), &Call::new(request), &reply);
+        serde_json::from_str::<Value>(&line.line("s1")).unwrap()
+    };
+    let enroll = Request::Enroll(Enrollment {
+        token: ID,
+        secret: Secret([77; 32]),
+        name: "c1".to_owned(),
+        ..Enrollment::default()
+    });
+    let expected = serde_json::json!({
+        "time": "1970-01-01T00:00:00.000000Z", "node": "s1", "source": "10.0.0.7:1", "accessor": null,
+        "auth": "join-token", "access": "write", "operation": "enrollment.enroll", "endpoint": "entrance",
+        "objects": [{ "type": "node", "name": "c1" }, { "type": "join-token", "name": ID.to_string() }],
+        "outcome": "success",
+    });
+    assert_eq!(record(enroll.clone(), Ok(Response::Done(true))), expected);
+
+    let refused = record(enroll, Err(Refusal::UsedUp.into()));
+    assert_eq!([&refused["outcome"], &refused["error"]], ["denied", "enrollment.used_up"]);
+    let renewed = record(Request::Renew(Renewal::default()), Ok(Response::Done(true)));
+    assert_eq!([&renewed["auth"], &renewed["operation"]], ["machine-key", "enrollment.renew"]);
 }

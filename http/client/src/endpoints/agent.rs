@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lictor_types::objects::{AgentInfo, Check, Member, Reloaded, Service};
+use lictor_types::objects::{AgentInfo, Check, Member, Reloaded, Service, TlsStatus};
 pub use lictor_types::objects::{NewCheck, NewService, ServiceUpdate, Status};
 use lictor_types::routes;
 use serde_json::json;
@@ -43,6 +43,13 @@ impl Agent<'_> {
     pub fn members(self, pool: Pool) -> Query<Vec<Member>> {
         let query = self.0.query_all(routes::LIST_MEMBERS.path);
         if pool == Pool::Wan { query.param("wan", 1) } else { query }
+    }
+
+    /// Makes the agent try a new TLS handshake with each agent whose name begins with `prefix`. This takes up to 20
+    /// seconds. Consul does not have this endpoint.
+    pub fn tls_status(self, prefix: &str) -> Query<TlsStatus> {
+        let query = self.0.query(routes::READ_TLS_STATUS.path);
+        if prefix.is_empty() { query } else { query.param("node", prefix) }
     }
 
     /// Lists the agent's service instances by ID.

@@ -9,6 +9,7 @@ mod agent;
 mod catalog;
 mod changes;
 mod coordinate;
+mod enrollment;
 mod exec;
 mod history;
 mod kv;
@@ -17,6 +18,7 @@ mod operator;
 mod query;
 mod services;
 mod session;
+mod tls;
 mod txn;
 
 pub use acl::*;
@@ -24,12 +26,14 @@ pub use agent::*;
 pub use catalog::*;
 pub use changes::*;
 pub use coordinate::*;
+pub use enrollment::*;
 pub use exec::*;
 pub use history::*;
 pub use kv::*;
 pub use operator::*;
 pub use services::*;
 pub use session::*;
+pub use tls::*;
 pub use txn::*;
 
 /// The declarations of all objects, by subject.
@@ -40,6 +44,7 @@ pub const DECLARATIONS: &[&[crate::Declaration]] = &[
     catalog::DECLARATIONS,
     changes::DECLARATIONS,
     coordinate::DECLARATIONS,
+    enrollment::DECLARATIONS,
     exec::DECLARATIONS,
     history::DECLARATIONS,
     kv::DECLARATIONS,
@@ -48,5 +53,6 @@ pub const DECLARATIONS: &[&[crate::Declaration]] = &[
     query::DECLARATIONS,
     services::DECLARATIONS,
     session::DECLARATIONS,
+    tls::DECLARATIONS,
     txn::DECLARATIONS,
 ];

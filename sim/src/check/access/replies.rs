@@ -86,6 +86,10 @@ impl Shown {
             Response::Members(members) => members.iter().for_each(|member| self.read("node", &member.name)),
             Response::Events(list) => list.events.iter().for_each(|event| self.read("event", &event.name)),
             Response::AgentInfo(_) => self.read("agent", context.agent),
+            Response::TlsStatus(report) => {
+                self.read("agent", context.agent);
+                report.members.iter().for_each(|member| self.read("node", &member.name));
+            }
             Response::LocalServices(services) => services.iter().for_each(|row| self.read("service", &row.name)),
             Response::LocalChecks(checks) => checks.iter().for_each(|check| self.local_check(check)),
             Response::LocalHealth(services) => services.iter().for_each(|(service, checks)| {
@@ -142,6 +146,7 @@ impl Shown {
             Response::Snapshot(_)
             | Response::SnapshotPiece(_)
             | Response::TokenSet { .. }
+            | Response::Enrollment(_)
             | Response::AclChanges(_) => self.secret(),
             // These responses reveal no rows. The request's action or its log entry is checked instead.
             Response::Done(_)
@@ -305,6 +310,8 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
             | agent::Request::NodeMaintenance { .. } => None,
             other => unlisted(other.is_read()),
         },
+        // `check/enrollment` judges the requests that carry their own proof.
+        Request::Enrollment(request) => unlisted(request.is_read()),
         Request::Acl(request) => match request {
             acl::Request::Permit(_) if *response != Response::Done(true) => None,
             acl::Request::Permit(permission) | acl::Request::Hold(permission) => match permission {

@@ -429,6 +429,26 @@ const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
+        name: "handshakes",
+        about: "careless replacements of certificates and CAs, which trial handshakes must reveal",
+        preset: Preset { clients: (0, 1), workloads: &["handshakes"], is_pooled: true, ..BASE },
+    },
+    Scenario {
+        name: "enrollment",
+        about: "machines that enroll and renew, also with wrong secrets, keys, roles and names, while operators manage \
+                join tokens, rotate the CA and restore snapshots",
+        preset: Preset {
+            servers: &[1, 2, 3, 3, 3, 5],
+            multipliers: &[1, 2, 3, 5],
+            clients: (0, 1),
+            long_ms: Some(12_000),
+            workloads: &["archives", "enrollment"],
+            is_pooled: true,
+            sync_ms: &[3_000],
+            ..BASE
+        },
+    },
+    Scenario {
         name: "limits",
         about: "requests at the limits of size, rate and capacity, with exact timeouts, caches and statistics",
         preset: Preset { clients: (1, 3), fault_ms: (5_000, 15_000), workloads: &["limit_drills"], ..BASE },

@@ -22,11 +22,13 @@ pub(crate) mod client;
 mod components;
 pub mod copies;
 pub(crate) mod crowd;
+pub(crate) mod enrollment;
 pub mod exec;
 mod existing;
 mod expiry;
 pub mod filters;
 mod fleet;
+mod handshakes;
 mod history;
 mod imports;
 pub mod keyring;
@@ -143,6 +145,8 @@ const KINDS: &[&Kind] = &[
     &crowd::KIND,
     &scaling::KIND,
     &server_names::KIND,
+    &enrollment::KIND,
+    &handshakes::KIND,
 ];
 
 /// Builds the workloads of a plan.

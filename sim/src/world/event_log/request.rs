@@ -8,8 +8,8 @@ use std::fmt::{self, Display, Write as _};
 use lictor_core::api::kv::PutMode;
 use lictor_core::api::txn::{CatalogOp, KvOp, Op, Record};
 use lictor_core::api::{
-    Call, Consistency, ReadOptions, Request, ServiceUpdate, acl, agent, catalog, coordinate, event, exec, health,
-    keyring, kv, operator, prepared, session, snapshot,
+    Call, Consistency, ReadOptions, Request, ServiceUpdate, acl, agent, catalog, coordinate, enrollment, event, exec,
+    health, keyring, kv, operator, prepared, session, snapshot,
 };
 use lictor_core::duration;
 use lictor_core::exec::coordinator::{Canary, Options};
@@ -199,6 +199,7 @@ fn line(request: &Request) -> Line {
         Request::Operator(request) => operator(request),
         Request::Prepared(request) => prepared(request),
         Request::Acl(request) => acl(request),
+        Request::Enrollment(request) => enrollment(request),
         Request::Status(request) => described(*request),
         Request::Coordinate(coordinate::Request::Datacenters) => get("coordinate/datacenters", ""),
         Request::Coordinate(coordinate::Request::Nodes { .. }) => get("coordinate/nodes", ""),
@@ -215,6 +216,22 @@ fn line(request: &Request) -> Line {
         .flag("consistent", read.consistency == Consistency::Consistent)
         .number("index", read.index.0)
         .time("wait", read.wait.filter(|_| read.index.0 > 0))
+}
+
+fn enrollment(request: &enrollment::Request) -> Line {
+    use enrollment::Request as Enrollment;
+    let line = described(request.clone());
+    match request {
+        Enrollment::CreateToken(spec) | Enrollment::SaveToken { spec, .. } => {
+            line.params("role", [spec.role]).params("uses", [spec.uses]).time("ttl", Some(spec.ttl))
+        }
+        Enrollment::DeleteToken { id } => line.params("id", [id]),
+        Enrollment::DeleteMachine { name } => line.params("name", [name]),
+        Enrollment::Rotate(it) => line.params("generation", [it.generation]).flag("force", it.force),
+        Enrollment::Enroll(it) => line.params("name", [&it.name]).params("role", [it.role]).params("id", [it.token]),
+        Enrollment::Renew(it) => line.params("name", [&it.name]).params("role", [it.role]),
+        Enrollment::ListTokens | Enrollment::ReadState | Enrollment::ReadLocal => line,
+    }
 }
 
 fn keys(request: &kv::Request) -> Line {
@@ -365,6 +382,7 @@ fn agent(request: &agent::Request) -> Line {
         }
         Agent::Service { id, known, wait } => get("agent/service/", id).params("hash", [known]).time("wait", *wait),
         Agent::ServicesNamed(name) => get("agent/health/service/name/", name),
+        Agent::TlsStatus(prefix) => internal("agent/tls").params("node", [prefix]),
         Agent::AuthorizeCertificate(node) => internal("agent/certificate").params("node", [node]),
         Agent::SetLogLevel(level) => internal("agent/reload").params("log-level", [level]),
         Agent::Reconfigure(settings) => internal("agent/reload").json(&record(settings)),

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use lictor_core::api::enrollment::Answer;
 use lictor_core::api::txn::{OpResult, Outcome};
 use lictor_core::api::{Read, Response, catalog, event, health, kv, session};
 use serde_json::{Value, json};
@@ -70,7 +71,9 @@ pub(crate) fn response(response: &Response) -> String {
             let last = if it.value.is_last { "the last" } else { "a" };
             format!("{last} chunk ({} bytes) of the snapshot at index {}", it.value.bytes.len(), it.value.index)
         }
+        Response::TlsStatus(report) => format!("the TLS state of {} agents", report.members.len()),
         Response::Snapshot(it) => format!("a snapshot at index {}", it.value.index),
+        Response::Enrollment(answer) => enrollment(answer),
         Response::TokenUnchanged => "unchanged".to_owned(),
         Response::Cached(answer) => {
             format!(
@@ -81,6 +84,20 @@ pub(crate) fn response(response: &Response) -> String {
         }
         Response::Refetched(inner) => self::response(inner),
         other => any(other),
+    }
+}
+
+fn enrollment(answer: &Answer) -> String {
+    match answer {
+        Answer::TokenCreated(it) => format!("the join token {}", it.token.id),
+        Answer::Tokens(tokens) => format!("{} join tokens", tokens.len()),
+        Answer::State(it) => format!("{} machines in generation {}", it.machines.len(), it.authorities.generation),
+        Answer::Rotated(it) => format!("{:?} in generation {}", it.authorities.phase(), it.authorities.generation),
+        Answer::Granted(it) => {
+            let kind = if it.is_provisional { "a provisional grant" } else { "a grant" };
+            format!("{kind} for the {} {} in generation {}", it.role, it.name, it.authorities.generation)
+        }
+        Answer::Local(it) => format!("generation {} is advertised", it.advertised),
     }
 }
 

@@ -278,6 +278,9 @@ impl World {
                 self.feed(host, Input::FileRead { file, bytes });
             }
             Output::Fetch(fetch) => self.each_workload(|workload, world| workload.handle_fetch(world, host, &fetch))?,
+            Output::Handshake(handshake) => {
+                self.each_workload(|workload, world| workload.handle_handshake(world, host, handshake))?;
+            }
             Output::Resolve { name } => {
                 let named = host_named(&name).and_then(|host| self.hosts.get(host));
                 let here = named.map(|host| host.address().ip());

@@ -444,6 +444,7 @@ impl World {
         match &answer {
             // A snapshot image never leaves its agent, so it has no encoding.
             Answer::Reply(Ok(Response::Snapshot(image))) => self.trace.word(image.value.index.0),
+            Answer::Reply(Ok(Response::TlsStatus(report))) => self.trace.word(report.members.len() as u64),
             Answer::Reply(reply) => self.trace.bytes(&wire::encode(reply)),
             Answer::TimedOut | Answer::Disconnected => {}
         }

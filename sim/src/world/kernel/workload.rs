@@ -5,7 +5,7 @@ use std::fmt;
 use lictor_core::config::Config;
 use lictor_core::exec::child::Action;
 use lictor_core::id::{CallId, CheckRunId};
-use lictor_core::io::{CheckResult, CheckRun, Fetch, Notice};
+use lictor_core::io::{CheckResult, CheckRun, Fetch, Handshake, Notice};
 use lictor_core::time::Duration;
 
 use super::{Answer, CheckOutcome, Checker, OpenCall, World};
@@ -70,6 +70,11 @@ pub trait Workload: fmt::Debug + Send {
 
     /// Handles an agent's request to fetch the keys of an auth method. The fetch times out if no workload answers it.
     fn handle_fetch(&mut self, _world: &mut World, _host: usize, _fetch: &Fetch) -> CheckOutcome {
+        Ok(())
+    }
+
+    /// Handles an agent's request for a trial TLS handshake. The handshake never ends if no workload answers it.
+    fn handle_handshake(&mut self, _world: &mut World, _host: usize, _handshake: Handshake) -> CheckOutcome {
         Ok(())
     }
 

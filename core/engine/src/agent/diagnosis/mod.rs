@@ -1,14 +1,18 @@
-//! The monitors that find blocked ports, a wrong wall clock, and client agents that cannot update the catalog.
-//! `conditions.rs` connects them to the agent.
+//! The monitors that find blocked ports, a wrong wall clock, failing TLS handshakes, and client agents that cannot
+//! update the catalog. `conditions.rs` connects them to the agent.
 
 pub(super) mod catalog_warning;
 pub(super) mod failed_probes;
 pub(super) mod gossip_port;
+pub(super) mod lockout;
 pub(super) mod refusals;
 pub(super) mod server_ports;
+pub(super) mod tls_survey;
 pub(super) mod wall_clock;
 
-use crate::id::Index;
+use std::collections::BTreeMap;
+
+use crate::id::{Index, Ticket};
 use crate::status::Condition;
 
 /// The state of the monitors.
@@ -19,9 +23,14 @@ pub(super) struct Diagnosis {
     pub(super) catalog_warning: catalog_warning::CatalogWarning,
     pub(super) failed_probes: failed_probes::FailedProbes,
     pub(super) gossip_port: gossip_port::GossipPort,
+    pub(super) lockout: lockout::Lockout,
     pub(super) refusals: refusals::Refusals,
     pub(super) server_ports: server_ports::ServerPorts,
     pub(super) wall_clock: wall_clock::WallClock,
+    /// The surveys of the open requests for the TLS status.
+    pub(super) surveys: BTreeMap<Ticket, tls_survey::Survey>,
+    /// The ID of the last trial handshake.
+    pub(super) last_handshake: u64,
     /// The index of the last log entry at the previous inspection. A follower that still lacks that entry is lagging.
     pub(super) inspected_index: Index,
 }

@@ -285,6 +285,7 @@ impl Agent {
             (Stage::Authorizing(id), _) => return self.handle_token_timeout(&id.clone()),
             (Stage::ReadingReset, _) => return self.handle_reset_file(&[]),
             (Stage::SteppingDown | Stage::Syncing, _) => Ok(Response::Done(true)),
+            (Stage::Pending, Request::Agent(crate::api::agent::Request::TlsStatus(_))) => self.end_tls_survey(ticket),
             (Stage::Pending, Request::Exec(request)) => Ok(self.services.end_collecting(ticket, request)),
             (Stage::Held, _) if self.cx.config.server && self.remote_datacenter(&open.call).is_some() => {
                 Err(self.unreached(&open.call))

@@ -7,6 +7,7 @@ pub(crate) mod info;
 pub(crate) mod members;
 pub(crate) mod ready;
 pub(crate) mod service;
+pub(crate) mod tls;
 
 use http::StatusCode;
 use lictor_core::api::Response;
