@@ -83,6 +83,7 @@ fn start(count: usize, root: Option<&Path>) -> Vec<Runtime> {
             reconnect_timeout: None,
             checks: CheckSettings::default(),
             check_tls: CheckTls::default(),
+            identity: None,
         })
         .expect("cannot start the server")
     };

@@ -311,6 +311,7 @@ impl Cluster {
             reconnect_timeout: None,
             checks: CheckSettings::default(),
             check_tls: CheckTls::default(),
+            identity: None,
         })
         .expect("cannot start the server")
     }

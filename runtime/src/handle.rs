@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 
 use crate::backlog::Backlog;
 use crate::clock::Clock;
-use crate::event::{Event, Inline};
+use crate::event::{Event, Inline, Keyrings};
 use crate::read_samples::ReadSamples;
 use crate::statistics::Statistics;
 
@@ -178,6 +178,13 @@ impl Handle {
         answer.await.ok()
     }
 
+    /// Requests the current gossip keys from the agent's thread. Returns `None` if the thread has stopped.
+    pub(crate) async fn keyrings(&self) -> Option<Keyrings> {
+        let (asker, answer) = oneshot::channel();
+        self.events.send(Event::Keyrings(asker)).ok()?;
+        answer.await.ok()
+    }
+
     /// Reports the status of scheduled backups to the agent, which gossips the status. A stopped agent ignores the
     /// report.
     pub fn report_backups(&self, report: lictor_core::backup::Report) {
@@ -201,6 +208,12 @@ impl Handle {
     pub fn set_check_settings(&self, settings: lictor_core::check_run::CheckSettings) {
         // The agent may have stopped.
         let _ = self.events.send(Event::Input(Input::CheckSettings(settings)));
+    }
+
+    /// Replaces an enrolled agent's tokens, and its keyrings if `update` has any.
+    pub(crate) fn set_credentials(&self, update: lictor_core::io::Update) {
+        // The agent may have stopped.
+        let _ = self.events.send(Event::Input(Input::Credentials(Box::new(update))));
     }
 
     /// Returns the agent's clock.

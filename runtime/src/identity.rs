@@ -76,6 +76,11 @@ impl Identity {
         &self.folder
     }
 
+    /// Returns the machine's public key, as an uncompressed point.
+    pub(crate) fn public_key(&self) -> &[u8] {
+        self.key.public_key_raw()
+    }
+
     /// Returns the credentials that are in effect.
     #[must_use]
     pub fn credentials(&self) -> Arc<Credentials> {
@@ -88,6 +93,12 @@ impl Identity {
         let credentials = self.credentials();
         let certificate = self.certified_key(&credentials).expect("credentials are checked before they take effect");
         material.with_enrolled(certificate, if adds_cas { &credentials.authorities } else { &[] })
+    }
+
+    /// Returns whether the cluster has refused the latest renewal.
+    #[must_use]
+    pub fn must_enroll(&self) -> bool {
+        *self.last_renewal() == LastRenewal::Refused
     }
 
     /// Records in `inspection` whether renewals fail.

@@ -25,11 +25,13 @@ use crate::data_dir::DataDir;
 use crate::descriptors::{Share, concurrent_checks, join_streams};
 use crate::disk::{DiskLink, DiskThreads, Quota};
 use crate::driver::{Driver, stop};
+use crate::enrollment::{AuditTrail, Entrance};
 use crate::error::StartError;
 use crate::event::Event;
 use crate::gossip::{GossipSockets, Pool};
 use crate::guard::Guard;
 use crate::handle::{Handle, Shared};
+use crate::identity::Identity;
 use crate::inline::SharedDriver;
 use crate::io::Io;
 use crate::panic_abort;
@@ -76,6 +78,8 @@ pub struct Options {
     pub checks: CheckSettings,
     /// The certificates that checks use.
     pub check_tls: CheckTls,
+    /// The identity of an enrolled agent. It supplies the agent's tokens, and the keyrings that are not stored yet.
+    pub identity: Option<Arc<Identity>>,
 }
 
 /// Storage for an agent's log.
@@ -103,6 +107,7 @@ pub struct Runtime {
     address: SocketAddr,
     gossip_address: SocketAddr,
     per_address: AddressLimit,
+    entrance: Option<Arc<Entrance>>,
     parts: Option<Parts>,
 }
 
@@ -140,6 +145,7 @@ impl Runtime {
             reconnect_timeout,
             checks,
             check_tls,
+            identity,
         } = options;
         let gossip_address = gossip.address().map_err(StartError::Gossip)?;
         let address = match &listener {
@@ -171,6 +177,8 @@ impl Runtime {
             }
         };
 
+        let credentials = identity.as_ref().map(|identity| identity.credentials().first_update(&recovered));
+        config.enrolled_key = identity.as_ref().map(|identity| identity.public_key().to_vec());
         let clock = Clock::start();
         config.local.time_of_day = clock::time_of_day();
         config.local.probes = config.local.probes.min(concurrent_checks());
@@ -189,6 +197,9 @@ impl Runtime {
             // The listeners start before the driver carries out its first output.
             tls.verify_servers(agent.verified_datacenters());
         }
+        if let Some(update) = credentials {
+            agent.handle(clock.now(), Input::Credentials(Box::new(update)));
+        }
         if checks != CheckSettings::default() {
             // The first runs begin at once, and the first sync would publish the restored output.
             agent.handle(clock.now(), Input::CheckSettings(checks));
@@ -202,6 +213,7 @@ impl Runtime {
         let tasks = tasks.guarded(guard);
         let keys = ClusterKeys::new(agent.gossip().encryption().cloned()).map_err(StartError::Gossip)?;
         let handle = Handle::new(shared.clone(), events.clone(), shared_driver.clone());
+        let entrance = Entrance::for_agent(&handle, identity.as_deref());
         if let Some((issued, tls)) = tls.as_ref().and_then(PeerTls::issued).zip(tls.clone()) {
             tasks.spawn(auto_encrypt::keep_certified(issued, tls, keys.clone(), handle.clone(), Source::new(address)));
         }
@@ -214,7 +226,7 @@ impl Runtime {
             });
         }
         let issuer = tls.as_ref().and_then(|tls| auto_encrypt::Issuer::new(tls, &keys, &handle));
-        let protection = Protection { tls, keys, issuer };
+        let protection = Protection { tls, keys, issuer, entrance: entrance.clone() };
         let has_wan = wan.is_some();
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
         let published = shared.clone();
@@ -261,13 +273,21 @@ impl Runtime {
             .map_err(StartError::Thread)?;
 
         let parts = Some(Parts { agent, disk, tasks: tasks_end, listening });
-        Ok(Self { handle, shared, events, address, gossip_address, per_address, parts })
+        Ok(Self { handle, shared, events, address, gossip_address, per_address, entrance: entrance.ok(), parts })
     }
 
     /// Registers a hook that runs before the process exits after a fatal error of any agent. The error has been logged by
     /// then, so a program that buffers its log can flush it here. The hook must not block. Only the first call has an effect.
     pub fn before_fatal_exit(hook: impl Fn() + Send + Sync + 'static) {
         panic_abort::set_hook(Box::new(hook));
+    }
+
+    /// Lets an enrolled server enroll machines and renew their certificates. The server turns them away until this call,
+    /// so that `audit` misses no request. Only the first call has an effect.
+    pub fn open_entrance(&self, audit: Option<Arc<dyn AuditTrail>>) {
+        if let Some(entrance) = &self.entrance {
+            entrance.open(audit);
+        }
     }
 
     /// Changes [`Options::connections_per_address`] for new connections.

@@ -185,6 +185,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("log_text", &[]),
     ("discovery", &["log_text"]),
     ("auto_encrypt", &["api", "config", "log_text", "server_info"]),
+    ("enrollment", &["api", "auto_encrypt", "log_text"]),
+    ("renewal", &["api", "auto_encrypt", "config", "discovery", "io", "keyring"]),
     ("state_file", &["wire"]),
     ("keyring", &[]),
     ("api", &["acl", "hcl", "error", "jwt", "pattern", "spelling", "trust"]),

@@ -9,6 +9,7 @@ use lictor_core::api::agent::{Reloadable, Request};
 use lictor_core::api::{Call, Response};
 use lictor_core::registrations::check_definitions;
 use lictor_runtime::descriptors::http_connections;
+use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
@@ -79,6 +80,8 @@ pub(crate) struct Instance {
     watches: WatchSet,
     changes: ChangeDetector,
     polls: Interval,
+    /// The task that renews an enrolled agent's credentials.
+    _renewals: JoinSet<()>,
 }
 
 impl Instance {
@@ -89,6 +92,7 @@ impl Instance {
         let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
+            _renewals: running.start_renewals(&plan, &inputs.secrets),
             inputs: Arc::new(inputs),
             applied: plan.given.0.clone(),
             plan,

@@ -14,6 +14,7 @@ use hyper::StatusCode;
 use lictor_client::endpoints::agent::Pool;
 use lictor_client::types::{AgentInfo, ClusterHealth, Member};
 use lictor_core::api::operator::Writes;
+use lictor_core::identity::NotReady;
 use lictor_core::status::{self, Backups, Observations, UNUSED_PREFIX, Warning};
 use serde_json::Value;
 
@@ -154,7 +155,10 @@ impl Cluster {
         }
         let datacenter =
             members.iter().find_map(|member| member.tags.get("dc")).map_or("Cluster", String::as_str).to_owned();
-        let leadership = Leadership::fetch(client)?;
+        let mut leadership = Leadership::fetch(client)?;
+        if members.is_empty() && client.must_enroll() {
+            leadership = Leadership::Unreachable(NotReady::MustEnroll.to_string());
+        }
         // Ignore errors, so that a token without `agent:read` still gets the rest of the output.
         let own = client.call(|api| api.agent().info()).unwrap_or_default();
         let datacenter_id = own.stat("cluster", "datacenter_id").filter(|id| !id.is_empty()).map(str::to_owned);

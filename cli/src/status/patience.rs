@@ -39,6 +39,12 @@ impl PatientClient {
         self.retries_left.set(0);
         self.client.call(request)
     }
+
+    /// Returns whether the agent reports that it must enroll again. This request needs no token.
+    pub(super) fn must_enroll(&self) -> bool {
+        let reason = lictor_core::identity::NotReady::MustEnroll.to_string();
+        matches!(self.client.call(|api| api.agent().ready()), Err(Error::Status { text, .. }) if text.contains(&reason))
+    }
 }
 
 /// Returns whether a request was refused because of a rate limit or an overload.

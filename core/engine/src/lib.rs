@@ -60,6 +60,7 @@
 //! |---|---|
 //! | [`discovery`] | discovery of addresses to join, through a command or a cloud provider |
 //! | [`auto_encrypt`] | rules for the certificates that servers issue to client agents |
+//! | [`renewal`] | rules by which an enrolled agent renews its credentials |
 //!
 //! | services of one agent, in `services/` | |
 //! |---|---|
@@ -86,6 +87,7 @@ pub mod backup;
 pub mod config;
 pub mod discovery;
 mod disk;
+pub mod enrollment;
 pub mod error;
 pub mod identity;
 pub mod io;
@@ -95,6 +97,7 @@ pub mod notice;
 mod peers;
 pub mod protocol;
 pub mod recovery;
+pub mod renewal;
 mod rules;
 mod services;
 pub mod spelling;

@@ -94,8 +94,9 @@ impl Gossip {
         }
     }
 
-    /// Replaces the keyring and increments its revision. An unchanged keyring is not persisted again.
-    fn replace_keyring(&mut self, changed: Keyring) {
+    /// Replaces the keyring and increments its revision. An unchanged keyring is not persisted again. Does nothing
+    /// if the pool is not encrypted.
+    pub fn replace_keyring(&mut self, changed: Keyring) {
         let (Some(encryption), state) = (&mut self.sealer.encryption, &mut self.keyring_state) else { return };
         let is_stored = state.stored == state.revision && encryption.keyring == changed;
         encryption.keyring = changed;

@@ -1,5 +1,6 @@
 //! Asks the servers for a renewal, one after another.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use lictor_core::api::enrollment::{Fingerprint, Report};
@@ -56,7 +57,7 @@ impl Round<'_> {
             purpose: Purpose::Renew { role: role(credentials.is_server), report: self.report.clone() },
         };
         let mut best: Option<Answer> = None;
-        let mut reasons = Vec::new();
+        let mut reasons: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
         let mut has_met_other_ca = false;
         let mut has_met_own_ca = false;
         for server in self.others.iter().chain(&self.own) {
@@ -87,12 +88,17 @@ impl Round<'_> {
                 Err(error) => {
                     has_met_other_ca |= error.is_other_cluster();
                     has_met_own_ca |= !is_own && error.has_verified_server();
-                    reasons.push(error.to_string());
+                    let text = error.to_string();
+                    let reason = text.strip_prefix(&format!("{server}: ")).unwrap_or(&text);
+                    reasons.entry(reason.to_owned()).or_default().insert(server);
                 }
             }
         }
 
-        reasons.sort();
+        let describe = |(reason, servers): (String, BTreeSet<&str>)| {
+            format!("{}: {reason}", servers.into_iter().collect::<Vec<_>>().join(", "))
+        };
+        let reasons: Vec<String> = reasons.into_iter().map(describe).collect();
         let why = if reasons.is_empty() { "no server is known: set retry_join".to_owned() } else { reasons.join("; ") };
         best.ok_or(Failure { is_refusal: has_met_other_ca && !has_met_own_ca, why })
     }

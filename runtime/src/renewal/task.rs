@@ -288,8 +288,7 @@ impl Renewer {
     /// Lets a server sign a short-lived certificate for itself if it [needs one](Held::needs_stopgap).
     async fn sign_stopgap(&self) {
         let credentials = self.identity.credentials();
-        let is_refused = *self.identity.last_renewal() == LastRenewal::Refused;
-        if !credentials.is_server || is_refused || !self.held().needs_stopgap() {
+        if !credentials.is_server || self.identity.must_enroll() || !self.held().needs_stopgap() {
             return;
         }
         let signing = async {

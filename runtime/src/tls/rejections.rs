@@ -66,6 +66,12 @@ impl Rejections {
         self.by_peer.retain(|address, (_, at)| *address != peer && Some(*at) > self.replaced);
     }
 
+    /// Returns whether a peer has refused this agent's certificate since it last changed.
+    pub(crate) fn concern_current_certificate(&self) -> bool {
+        let is_current = |at: &Instant| Some(*at) > self.replaced && at.elapsed() < REMEMBERED;
+        self.by_peer.values().any(|(rejected, at)| *rejected == Rejected::Own && is_current(at))
+    }
+
     pub(super) fn has(&self, whose: Rejected) -> bool {
         self.by_peer.values().any(|(rejected, at)| *rejected == whose && at.elapsed() < REMEMBERED)
     }

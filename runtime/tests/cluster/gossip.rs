@@ -131,6 +131,7 @@ async fn client_agent_has_one_port_and_no_log() {
         reconnect_timeout: None,
         checks: CheckSettings::default(),
         check_tls: CheckTls::default(),
+        identity: None,
     })
     .unwrap();
     assert_eq!((client.address(), client.gossip_address()), (address, address));

@@ -200,6 +200,7 @@ pub(crate) fn start(
         reconnect_timeout: None,
         checks: CheckSettings::default(),
         check_tls: CheckTls::default(),
+        identity: None,
     })
 }
 

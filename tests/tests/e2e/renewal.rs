@@ -134,9 +134,10 @@ fn server_and_client_agent_that_missed_a_gossip_key_rotation_rejoin() {
     let absent = [s3, c1].map(kill);
     for machine in &absent {
         wait_for_member(&s1, &machine.name, "failed");
+        s1.run(&["force-leave", &machine.name]).success();
     }
     for step in [format!("-install={NEW_KEY}"), format!("-use={NEW_KEY}"), format!("-remove={old_key}")] {
-        s1.run(&["keyring", &step]).success();
+        until("the remaining members accept the step", || s1.run(&["keyring", &step]).is_success.then_some(()));
     }
 
     let _returned = absent.each_ref().map(|machine| start_again(machine, &s1.token));

@@ -7,6 +7,7 @@ mod allocator;
 mod args;
 mod init;
 mod ready;
+mod self_enrollment;
 mod signals;
 mod statistics;
 mod stop_status;
@@ -49,6 +50,7 @@ use crate::support::signals::{ENDING, Signals, go_name};
 use crate::version::{VERSION, consul_version, is_named_consul};
 #[doc(hidden)]
 pub use crate::{
+    config_dir::ConfigDir,
     configtest::{
         Interpretation, Placement, certificate_faults, check_options, engine_config, interpretation, placement,
     },
@@ -155,6 +157,9 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<(ExitRe
     }
     let ready_file =
         ready_file.map(ReadyFile::prepare).transpose().map_err(|why| format!("Error starting agent: {why}"))?;
+    if self_enrollment::run(&plan, &inputs.secrets).map_err(|why| format!("Error starting agent: {why}"))? {
+        plan = inputs.plan()?;
+    }
     plan.warnings.splice(0..0, deprecation.map(str::to_owned));
     if !ignored.is_empty() {
         plan.warnings.push(format!("ignoring options that have no effect in this release: -{}", ignored.join(", -")));
@@ -446,7 +451,8 @@ impl Daemon {
 /// Logs a warning if this server does not belong to a cluster and is not configured to bootstrap one.
 async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
     let settings = &plan.core.settings;
-    if !settings.server || settings.dev_mode || settings.bootstrap || settings.bootstrap_expect > 0 {
+    let may_found = settings.dev_mode || settings.bootstrap || settings.bootstrap_expect > 0;
+    if !settings.server || may_found || plan.enrollment.is_some() {
         return;
     }
     if !plan.start_join.is_empty() || !plan.core.gossip.retry_join.is_empty() {

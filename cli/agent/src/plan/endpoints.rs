@@ -112,7 +112,7 @@ fn https_addresses(
 
     let has_certificate = tls.https_files.cert_file.is_some();
     let has_key = tls.https_files.key_file.is_some();
-    if has_certificate && has_key || tls.requested_names.is_some() {
+    if has_certificate && has_key || tls.requested_names.is_some() || tls.is_enrolled {
         return Ok(https);
     }
     if !serves_http {

@@ -9,6 +9,7 @@ mod checks;
 pub(crate) mod dns;
 mod endpoints;
 mod engine;
+pub(crate) mod enrollment;
 mod exec;
 mod gossip;
 mod interfaces;
@@ -27,7 +28,7 @@ mod validate;
 pub(crate) mod wan;
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use std::time::SystemTime;
@@ -35,6 +36,7 @@ use std::time::SystemTime;
 pub(crate) use addresses::Address;
 use addresses::{PeerAddresses, joinable, socket_permissions};
 use endpoints::Endpoints;
+use enrollment::Enrollment;
 use lictor_api::restrictions::Restrictions;
 use lictor_core::check_run::CheckSettings;
 use lictor_core::config::Config;
@@ -67,6 +69,8 @@ pub(crate) struct Plan {
     pub(crate) https: Vec<Address>,
     pub(crate) unix_sockets: SocketPermissions,
     pub(crate) tls: Tls,
+    /// The agent's identity, or `None` if the agent does not use enrollment.
+    pub(crate) enrollment: Option<Enrollment>,
     pub(crate) log_level: Level,
     pub(crate) log_file: Option<LogFile>,
     pub(crate) syslog: Option<Syslog>,
@@ -156,19 +160,32 @@ impl Plan {
     /// that Lictor reports the same first error as Consul.
     pub(crate) fn of(config: PartialConfig) -> Result<Self, String> {
         let path = config.data_dir.as_deref().filter(|path| !path.is_empty() && config.dev != Some(true));
-        let datacenter = config.datacenter().unwrap_or_default().to_lowercase();
+        let enrollment = match path {
+            Some(path) => Enrollment::read(&config, path.as_ref())?,
+            None => Enrollment::empty(&config),
+        };
+        let enrolled = enrollment.iter().flat_map(|found| &found.credentials).map(|it| it.datacenter.clone()).next();
+        let datacenter = enrolled.unwrap_or_else(|| config.datacenter().unwrap_or_default()).to_lowercase();
         let survey = path.map(|path| lictor_runtime::survey(path.as_ref(), &datacenter)).transpose();
         // The start fails by itself with such a directory, but `validate` often runs as another user.
         let warning = survey.as_ref().err().map(|why| format!("checking the settings as for a new agent: {why}"));
-        let mut plan = Self::for_directory(config, survey.ok().flatten().unwrap_or_default())?;
+        let mut plan = Self::build(config, survey.ok().flatten().unwrap_or_default(), enrollment)?;
         plan.warnings.extend(warning);
         Ok(plan)
     }
 
     /// Builds a plan like [`of`](Self::of), for a data directory with the given contents.
-    pub(crate) fn for_directory(mut config: PartialConfig, directory: Survey) -> Result<Self, String> {
+    pub(crate) fn for_directory(config: PartialConfig, directory: Survey) -> Result<Self, String> {
+        let enrollment = Enrollment::empty(&config);
+        Self::build(config, directory, enrollment)
+    }
+
+    fn build(mut config: PartialConfig, directory: Survey, enrollment: Option<Enrollment>) -> Result<Self, String> {
         let given = Given(config.clone());
         let mut warnings = mistyped_joins::redact(&mut config);
+        if let Some(enrollment) = &enrollment {
+            enrollment.apply(&mut config, &directory, &mut warnings)?;
+        }
         let mut config = templates::filled(config)?;
         normalize::apply(&mut config, &mut warnings);
         warnings.extend(auto_join::warnings(&config));
@@ -197,6 +214,7 @@ impl Plan {
             https: endpoints.https,
             unix_sockets: socket_permissions(&config)?,
             tls: endpoints.tls,
+            enrollment,
             log_level: Level::parse(&node.log_level)?,
             log_file: LogFile::of(&config)?,
             syslog: Syslog::of(&config)?,
@@ -285,6 +303,16 @@ impl Plan {
     pub(crate) fn is_ipv6_only(&self, address: SocketAddr) -> bool {
         let api = self.http.iter().chain(&self.https).filter_map(Address::tcp);
         crate::ipv6_only::is_needed(address, api.chain(self.dns.addresses.iter().copied()))
+    }
+
+    /// Returns the IP addresses that an enrolled agent requests for its certificate.
+    pub(crate) fn certified_addresses(&self) -> Vec<IpAddr> {
+        let https = self.https.iter().filter_map(Address::tcp).map(|address| address.ip());
+        let mut addresses: Vec<IpAddr> = https.chain([self.peer_addresses.advertise]).collect();
+        addresses.retain(|address| !address.is_unspecified());
+        addresses.sort();
+        addresses.dedup();
+        addresses
     }
 
     pub(crate) fn serves_ui(&self) -> bool {

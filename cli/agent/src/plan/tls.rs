@@ -32,6 +32,8 @@ pub(crate) struct Tls {
     pub(crate) requested_names: Option<Names>,
     /// The lifetime of the certificates that this server issues, or `None` if it does not issue certificates.
     pub(crate) issued_lifetime: Option<Duration>,
+    /// Whether the certificate and further CAs come from enrollment.
+    pub(crate) is_enrolled: bool,
 }
 
 /// Validates the TLS settings of an agent in the given datacenter and domain.
@@ -79,6 +81,7 @@ pub(crate) fn plan(
         requested_names,
         issued_lifetime: issued_lifetime(config, &policy, warnings)?,
         policy,
+        is_enrolled: config.enrollment_enabled == Some(true),
     })
 }
 
@@ -173,7 +176,7 @@ impl Tls {
     pub(crate) const fn enforcement(&self) -> Enforcement {
         let has_ca = self.files.ca_file.is_some() || self.files.ca_path.is_some();
         let has_certificate = self.files.cert_file.is_some() || self.requested_names.is_some();
-        Enforcement::new(has_ca && has_certificate, self.policy.verify_incoming)
+        Enforcement::new(self.is_enrolled || (has_ca && has_certificate), self.policy.verify_incoming)
     }
 
     /// Returns a `ca_path` that is ignored beside `ca_file`, although it holds a CA that `ca_file` lacks. Releases up to

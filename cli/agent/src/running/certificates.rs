@@ -5,13 +5,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use lictor_core::status::Inspection;
+use lictor_http::Hooks;
 use lictor_http::listener::Handshake;
 use lictor_runtime::CheckTls;
+use lictor_runtime::enrollment::create_authority;
+use lictor_runtime::identity::Identity;
 use lictor_runtime::tls::{Acceptor, Authority, Files, Issued, Material, PeerTls, nested_ca_files};
 use tracing::warn;
 
+use crate::blocking::unblock;
 use crate::plan::Plan;
 use crate::plan::tls::Tls;
+use crate::running::enrolled::{Enrolled, Loaded};
 use crate::running::https;
 
 /// The certificates in use. Clones share the same certificates.
@@ -23,6 +28,8 @@ pub(crate) struct Certificates {
     https: Option<Acceptor>,
     /// The certificate that the servers issue to this agent, or `None` if `auto_encrypt.tls` is not set.
     pub(crate) issued: Option<Arc<Issued>>,
+    /// The identity of an enrolled agent, and the files that it completes.
+    enrolled: Option<Arc<Enrolled>>,
     /// The certificates of health checks.
     pub(crate) checks: CheckTls,
     /// The validity periods of the loaded files.
@@ -42,22 +49,28 @@ impl Certificates {
     pub(crate) fn load_reporting(plan: &Plan, report: &mut dyn FnMut(String)) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let issued = plan.tls.requested_names.clone().map(Issued::new);
-        let (material, https_material) = load(&plan.tls, !plan.https.is_empty(), issued.as_ref(), report)?;
+        let files = Loaded::new(plan, load(&plan.tls, !plan.https.is_empty(), issued.as_ref(), report)?);
+        let enrolled = Enrolled::load(plan, &files)?;
+        let loaded = files.completed(enrolled.as_deref());
+        let Loaded { material, https_material, .. } = &loaded;
         let needs_server_name = plan.core.server && policy.verify_server_hostname == Some(true);
         if needs_server_name && let Some(why) = material.name_warning(&policy.server_name) {
             report(why);
         }
 
-        let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
-        let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
+        // The configuration of a machine that has not enrolled yet can still be validated.
+        let is_complete = enrolled.is_some() || !plan.tls.is_enrolled;
+        let peers = (is_complete && uses_tls(&plan.tls)).then(|| PeerTls::new(policy.clone(), material)).transpose();
+        let https = (is_complete && !plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
         let checks = CheckTls::default();
-        checks.replace(plan.checks_use_agent_tls.then_some(&material));
+        checks.replace(plan.checks_use_agent_tls.then_some(material));
         Ok(Self {
             checks,
             peers: peers.map_err(|error| error.to_string())?,
             https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
             issued,
-            periods: Arc::new(Mutex::new(periods(&material, &https_material))),
+            enrolled,
+            periods: Arc::new(Mutex::new(periods(&loaded))),
             flat_ca_paths: Arc::new(Mutex::new(flat_ca_paths(&plan.tls))),
         })
     }
@@ -93,7 +106,37 @@ impl Certificates {
         if let Some(peers) = &self.peers {
             peers.inspect(&mut inspection);
         }
+        if let Some(identity) = self.identity() {
+            identity.inspect(&mut inspection);
+        }
         inspection
+    }
+
+    /// Returns the identity of an enrolled agent.
+    pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
+        self.enrolled.as_ref().map(|enrolled| &enrolled.identity)
+    }
+
+    /// Lets an enrolled server create the CA for a rotation.
+    pub(super) fn with_hooks(&self, hooks: Hooks) -> Hooks {
+        let Some(identity) = self.identity().filter(|identity| identity.credentials().is_server) else { return hooks };
+        let folder = identity.folder().clone();
+        hooks.on_new_authority(move || {
+            let folder = folder.clone();
+            unblock(move || create_authority(&folder))
+        })
+    }
+
+    /// Applies an enrolled agent's current credentials to new connections, together with the `reloaded` files if there
+    /// are any. Reads no file, so a renewal neither applies nor suffers from a half-edited configuration.
+    pub(super) fn install_credentials(&self, reloaded: Option<Loaded>) -> Result<(), String> {
+        let Some(enrolled) = &self.enrolled else { return Ok(()) };
+        // The lock keeps a reload from replacing renewed credentials with those that it has read before.
+        let mut files = enrolled.files.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(reloaded) = reloaded {
+            *files = reloaded;
+        }
+        self.stage(files.clone().completed(Some(enrolled))).map(|apply| apply())
     }
 
     /// Opens the certificate authority if `auto_encrypt.allow_tls` is set. This may write to the data directory.
@@ -121,24 +164,41 @@ impl Certificates {
             let change = if is_wanted { "enabled" } else { "disabled" };
             return Err(format!("auto_encrypt.tls cannot be {change} by a reload: restart the agent"));
         }
+        if plan.tls.is_enrolled != self.enrolled.is_some() {
+            return Err("enrollment cannot be enabled or disabled by a reload: restart the agent".to_owned());
+        }
         // The files may change while they are read, so the check runs before and after.
         self.check_ca_depth(&plan.tls)?;
-        let (material, https_material) = load(&plan.tls, self.https.is_some(), self.issued.as_ref(), &mut log_warning)?;
+        let files = Loaded::new(plan, load(&plan.tls, self.https.is_some(), self.issued.as_ref(), &mut log_warning)?);
         self.check_ca_depth(&plan.tls)?;
         let flat = flat_ca_paths(&plan.tls);
+        let loaded = files.clone().completed(self.enrolled.as_deref());
         if plan.core.server {
-            self.check_server_name(&plan.tls, &material)?;
+            self.check_server_name(&plan.tls, &loaded.material)?;
         }
-        let https = self.https.clone().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
+        let apply = self.stage(loaded)?;
+        let current = self.clone();
+        Ok(move || {
+            *current.flat_ca_paths.lock().unwrap_or_else(PoisonError::into_inner) = flat;
+            if current.enrolled.is_none() {
+                apply();
+            } else if let Err(why) = current.install_credentials(Some(files)) {
+                log_warning(format_args!("cannot apply the reloaded TLS settings: {why}"));
+            }
+        })
+    }
+
+    /// Builds the TLS configurations for `loaded`, and returns a function that applies them to new connections.
+    fn stage(&self, loaded: Loaded) -> Result<impl FnOnce() + Send + use<>, String> {
+        let Loaded { tls, material, https_material, .. } = &loaded;
+        let https = self.https.clone().map(|acceptor| Ok((acceptor, https_material.server(tls.verify_clients)?)));
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
-        let peers = self.peers.as_ref().map(|peers| peers.prepare(&plan.tls.policy, &material));
+        let peers = self.peers.as_ref().map(|peers| peers.prepare(&tls.policy, material));
         let replace_peers = peers.transpose().map_err(|error| error.to_string())?;
         let current = self.clone();
-        let checks_use_agent_tls = plan.checks_use_agent_tls;
         Ok(move || {
-            current.checks.replace(checks_use_agent_tls.then_some(&material));
-            *current.periods.lock().unwrap_or_else(PoisonError::into_inner) = periods(&material, &https_material);
-            *current.flat_ca_paths.lock().unwrap_or_else(PoisonError::into_inner) = flat;
+            current.checks.replace(loaded.checks_use_agent_tls.then_some(&loaded.material));
+            *current.periods.lock().unwrap_or_else(PoisonError::into_inner) = periods(&loaded);
             if let Some(replace) = replace_peers {
                 replace();
             }
@@ -160,10 +220,12 @@ impl Certificates {
     }
 }
 
-fn periods(material: &Material, https_material: &Material) -> Inspection {
+fn periods(Loaded { tls, material, https_material, .. }: &Loaded) -> Inspection {
     let mut inspection = Inspection::default();
     inspection.certificate = material.validity();
     inspection.https_certificate = https_material.validity().filter(|https| Some(*https) != inspection.certificate);
+    // An enrolled agent's certificate always expires within days. Only an overdue renewal deserves a warning.
+    inspection.certificate.take_if(|_| tls.is_enrolled);
     inspection.ca = material.ca_validity().into_iter().chain(https_material.ca_validity()).min();
     inspection
 }

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod debug_config;
+mod enrolled;
 mod https;
 mod listeners;
 
@@ -17,12 +18,15 @@ use lictor_client::{Client, HttpTransport};
 use lictor_core::api::Submission;
 use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::id::{Index, PeerId};
+use lictor_core::identity::NotReady;
 use lictor_http::{Connector, Hooks, Listener};
 use lictor_runtime::descriptors::http_connections;
 use lictor_runtime::dns;
 use lictor_runtime::guard::Guard;
+use lictor_runtime::renewal::{JoinTokenSource, Renewer};
 use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime, Storage, random_seed};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tracing::warn;
 
 pub(crate) use self::certificates::Certificates;
@@ -34,8 +38,9 @@ use crate::backup::Backups;
 use crate::inspector::Inspector;
 use crate::log::{Level, Log, json_line};
 use crate::metrics::{Features, Metrics};
+use crate::plan::enrollment::Enrollment;
 use crate::plan::{Address, Plan, Ports};
-use crate::settings::Count;
+use crate::settings::{Count, Secrets};
 use crate::socket_store::Inherited;
 use crate::{ipv6_only, memory_shares};
 use crate::{notify, pid_file};
@@ -92,6 +97,9 @@ impl Running {
     pub(crate) fn start(plan: &Plan, process: Option<&Process>, mut inherited: Inherited) -> Result<Self, String> {
         if let Some(why) = &plan.start_error {
             return Err(why.clone());
+        }
+        if let Some(why) = plan.enrollment.as_ref().and_then(Enrollment::obstacle) {
+            return Err(why);
         }
         inherited.keep_only_for(plan);
         let (storage, id) = storage(plan)?;
@@ -155,6 +163,7 @@ impl Running {
             reconnect_timeout: plan.advertised_reconnect_timeout,
             checks: plan.checks,
             check_tls: certificates.checks.clone(),
+            identity: certificates.identity().cloned(),
         };
         let runtime = Runtime::start(options).map_err(|error| error.to_string())?;
         runtime.handle().set_quota(plan.quota());
@@ -171,6 +180,7 @@ impl Running {
         dns.set_soa(plan.dns.soa);
         let audit = plan.audit.clone().map(|settings| audit::Writer::start(settings, runtime.handle())).transpose()?;
         let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
+        runtime.open_entrance(audit_log.clone().map(|log| log as _));
         let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));
         let inspector = start_inspector(runtime.handle(), plan, certificates.clone(), audit_log.clone());
         let metrics = Metrics::start(
@@ -186,13 +196,12 @@ impl Running {
             },
         );
         let shown = debug_config.clone();
-        let probed = runtime.handle();
         let sampled = runtime.handle();
         let agent = runtime.handle();
         let (named, names) = (runtime.handle(), plan.dns.options.names.clone());
         let mut hooks = metrics
             .with_hooks(hooks(process.map(|process| process.log.clone()), requests))
-            .on_readiness(move || probed.view().readiness(probed.clock().now()))
+            .on_readiness(readiness_probe(runtime.handle(), &certificates))
             .on_current_index(move || current_index(&sampled))
             .on_server_release(move |server| agent.view().release_of(server).map(str::to_owned))
             .on_host_name(move |host| dns::is_own_name(&named, &names, host))
@@ -204,7 +213,7 @@ impl Running {
         // The engine's current setting decides, so that a reload changes both at once.
         let agent = runtime.handle();
         hooks = hooks.on_remote_exec(move || agent.view().config().exec.enabled);
-        let hooks = hooks.with_memory_limit(memory_limit).with_ui_path(plan.ui_path.clone());
+        let hooks = certificates.with_hooks(hooks).with_memory_limit(memory_limit).with_ui_path(plan.ui_path.clone());
         let http = lictor_http::Server::start(listeners, &http_options, hooks, call);
         http.connections().set_memory(&plan.quota());
         metrics.set_connections(http.connections());
@@ -230,6 +239,26 @@ impl Running {
     /// Returns a handle for calls to the agent.
     pub(crate) fn handle(&self) -> Handle {
         self.runtime.handle()
+    }
+
+    /// Starts to renew an enrolled agent's credentials. Dropping the result stops the task.
+    pub(crate) fn start_renewals(&self, plan: &Plan, secrets: &Secrets) -> JoinSet<()> {
+        let mut task = JoinSet::new();
+        let certificates = self.certificates.clone();
+        if let Some((identity, peers)) = certificates.identity().cloned().zip(certificates.peers.clone()) {
+            let secrets = Some(secrets.clone()).filter(Secrets::has_join_token);
+            let renewer = Renewer {
+                identity,
+                agent: self.handle(),
+                peers,
+                listening: self.runtime.address(),
+                addresses: plan.certified_addresses(),
+                join_token: secrets.map(|secrets| Arc::new(move || secrets.join_token()) as JoinTokenSource),
+                install: Box::new(move || certificates.install_credentials(None)),
+            };
+            task.spawn(renewer.run());
+        }
+        task
     }
 
     /// Fails the queued and all later requests for a reload. A stopping agent performs none, so they would only delay it.
@@ -376,6 +405,19 @@ fn listen_for_wan(plan: Option<&crate::plan::wan::Plan>) -> Result<Option<Gossip
             );
             Ok(None)
         }
+    }
+}
+
+/// Returns the readiness probe. An agent that is cut off cannot check any token, so only this probe can tell a user that
+/// the agent must enroll again.
+fn readiness_probe(agent: Handle, certificates: &Certificates) -> impl Fn() -> Result<(), NotReady> + use<> {
+    let identity = certificates.identity().cloned();
+    move || {
+        let must_enroll = || identity.as_ref().is_some_and(|identity| identity.must_enroll());
+        agent
+            .view()
+            .readiness(agent.clock().now())
+            .map_err(|why| if must_enroll() { NotReady::MustEnroll } else { why })
     }
 }
 

@@ -460,6 +460,10 @@ settings! {
         auto_encrypt_dns_san as "auto_encrypt.dns_san": Vec<String>;
         /// Additional IP addresses in a client agent's certificate, besides 127.0.0.1 and ::1.
         auto_encrypt_ip_san as "auto_encrypt.ip_san": Vec<AddressTemplate>;
+        /// Takes the certificate, the CAs, the gossip keys, the agent token and the DNS token from the identity in the
+        /// data directory, and renews them. Implies mutual TLS between agents and access control. `ca_file` adds CAs.
+        enrollment_enabled as "enrollment.enabled": bool, default "true if the data directory has an identity, or \
+                                                                  with `LICTOR_JOIN_TOKEN`";
     }
     "Certificates for HTTPS only" {
         /// Overrides `ca_file` for HTTPS clients.

@@ -1,4 +1,5 @@
-//! The gossip key and the agent's tokens from environment variables, or from the files that their `_FILE` twins name.
+//! The gossip key, the agent's tokens and a join token from environment variables, or from the files that their `_FILE`
+//! twins name.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{env, fmt};
 
+use lictor_core::enrollment::JoinToken;
 use lictor_core::keyring::parse_key;
 use lictor_core::text_file;
 
@@ -16,6 +18,9 @@ use crate::support::go::file_reason;
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
 const GOSSIP_KEY: &str = "LICTOR_ENCRYPT";
+
+/// The join token with which an agent enrolls by itself.
+const JOIN_TOKEN: &str = "LICTOR_JOIN_TOKEN";
 
 /// The token of watches that have none of their own. Handlers inherit this variable, as they do in Consul.
 const WATCH_TOKEN: &str = "CONSUL_HTTP_TOKEN";
@@ -40,6 +45,7 @@ const VARIABLES: [(&str, Field); 8] = [
 pub(crate) struct Secrets {
     secrets: Arc<[(Secret, Field)]>,
     watch_token: Arc<Secret>,
+    join_token: Arc<Secret>,
     /// The names of variables that are probably misspelled.
     unknown: Vec<String>,
 }
@@ -61,9 +67,10 @@ struct Secret {
 }
 
 impl Secrets {
-    /// Returns the names of all variables that stand for settings, including the twins.
+    /// Returns the names of all variables that child processes must not inherit, including the twins.
     pub(crate) fn variables() -> impl Iterator<Item = String> {
-        VARIABLES.into_iter().flat_map(|(variable, _)| [variable.to_owned(), twin(variable)])
+        let variables = VARIABLES.into_iter().map(|(variable, _)| variable).chain([JOIN_TOKEN]);
+        variables.flat_map(|variable| [variable.to_owned(), twin(variable)])
     }
 
     /// Captures the variables of this process. Reads no file yet.
@@ -83,11 +90,25 @@ impl Secrets {
             last_read: Mutex::new(None),
         };
         let secrets = VARIABLES.map(|(variable, field)| (take(variable), field));
+        let join_token = Arc::new(take(JOIN_TOKEN));
         let mut watch_token = take(WATCH_TOKEN);
         // The file takes precedence, as it does for the commands.
         watch_token.value.take_if(|_| watch_token.file.is_some());
-        let unknown = given.into_keys().filter(|name| name.starts_with("LICTOR_ACL_") || name.starts_with(GOSSIP_KEY));
-        Self { secrets: Arc::new(secrets), watch_token: Arc::new(watch_token), unknown: unknown.collect() }
+        let is_ours = |name: &String| ["LICTOR_ACL_", GOSSIP_KEY, JOIN_TOKEN].iter().any(|own| name.starts_with(own));
+        let unknown = given.into_keys().filter(is_ours).collect();
+        Self { secrets: Arc::new(secrets), watch_token: Arc::new(watch_token), join_token, unknown }
+    }
+
+    /// Returns whether a variable provides a join token.
+    pub(crate) fn has_join_token(&self) -> bool {
+        self.join_token.value.is_some() || self.join_token.file.is_some()
+    }
+
+    /// Reads the join token. This may block.
+    pub(crate) fn join_token(&self) -> Result<JoinToken, String> {
+        let text = self.join_token.read(&mut Vec::new())?.ok_or_else(|| format!("{JOIN_TOKEN} is not set"))?;
+        let variable = if self.join_token.file.is_some() { twin(JOIN_TOKEN) } else { JOIN_TOKEN.to_owned() };
+        JoinToken::parse(&text).map_err(|error| format!("{variable}: {error}"))
     }
 
     /// Returns the files that hold secrets.
@@ -105,10 +126,11 @@ impl Secrets {
         if let Some(name) = self.unknown.first() {
             let known = VARIABLES.map(|(variable, _)| variable).join(", ");
             return Err(format!(
-                "the variable {name:?} is unknown: unset it, or use one of {known}, with _FILE for a file"
+                "the variable {name:?} is unknown: unset it, or use one of {known}, {JOIN_TOKEN}, with _FILE for a file"
             ));
         }
-        let mut config = PartialConfig::default();
+        let enrollment_enabled = self.has_join_token().then_some(true);
+        let mut config = PartialConfig { enrollment_enabled, ..PartialConfig::default() };
         for (secret, field) in self.secrets.iter() {
             let value = secret.read(warnings)?;
             if value

@@ -13,8 +13,8 @@ use super::{PartialConfig, SETTINGS};
 const GUARDS: &[&str] = &[
     "acl", "addresses", "audit", "auto_encrypt", "bind_addr", "ca_", "client_addr", "disable_remote_exec",
     "discard_check_output", "enable_agent_tls_for_checks", "enable_local_script_checks", "enable_script_checks",
-    "encrypt", "exec", "http_config", "ports.dns", "ports.http", "primary_datacenter", "serf_", "tls", "unix_sockets",
-    "verify_",
+    "encrypt", "enrollment", "exec", "http_config", "ports.dns", "ports.http", "primary_datacenter", "serf_", "tls",
+    "unix_sockets", "verify_",
 ];
 
 /// Returns whether the key at the dotted `path` limits or records access. One file must not give it two values.

@@ -48,6 +48,8 @@ pub(super) struct Access {
     given: BTreeMap<AgentToken, String>,
     /// The tokens from the configuration, as read at startup or at the last reload.
     configured: BTreeMap<AgentToken, String>,
+    /// The tokens that the agent has received by enrollment. They apply where no other token is set.
+    enrolled: BTreeMap<AgentToken, String>,
     /// The hashes of the denials reported in the current period.
     refusals: BTreeSet<u64>,
     period_ends: Instant,
@@ -81,10 +83,25 @@ impl Access {
             }
             match self.given.get(&which) {
                 Some(stored) => is_complete &= *stored == secret,
-                None => Arc::make_mut(&mut cx.config).acl.set_token(which, &secret),
+                None => self.apply(cx, which, &secret),
             }
         }
         is_complete
+    }
+
+    /// Replaces a token from enrollment. The token takes effect unless the operator has set another.
+    pub(super) fn set_enrolled(&mut self, cx: &mut Context, which: AgentToken, secret: String) {
+        let previous = self.enrolled.insert(which, secret).unwrap_or_default();
+        let is_replaceable = |current: &str| current.is_empty() || current == previous;
+        if cx.config.acl.agent_tokens().any(|(kind, current)| kind == which && is_replaceable(&current)) {
+            self.apply(cx, which, "");
+        }
+    }
+
+    /// Puts a token into effect. An empty secret selects the token from enrollment, if there is one.
+    fn apply(&self, cx: &mut Context, which: AgentToken, secret: &str) {
+        let enrolled = self.enrolled.get(&which).filter(|_| secret.is_empty());
+        Arc::make_mut(&mut cx.config).acl.set_token(which, enrolled.map_or(secret, String::as_str));
     }
 
     /// Replaces one of the agent's tokens.
@@ -92,7 +109,7 @@ impl Access {
         if !cx.config.acl.is_on() {
             return Served::Now(Err(Error::AclDisabled));
         }
-        Arc::make_mut(&mut cx.config).acl.set_token(which, &secret);
+        self.apply(cx, which, &secret);
         if !cx.config.acl.persists_tokens {
             return Served::Now(Ok(Response::Done(true)));
         }
@@ -182,6 +199,27 @@ mod tests {
             assert_eq!(reset_index_in(file), Index(13), "{file:?}");
         }
         assert_eq!([&b""[..], b"-13", b"index 13"].map(reset_index_in), [Index(0); 3]);
+    }
+
+    #[test]
+    fn enrolled_token_applies_where_no_other_is_set() {
+        let config = Config::new(PeerId::default(), "a", "10.0.0.1:8300".parse().unwrap());
+        let (mut cx, mut access) = (Context::new(Arc::new(config), Instant::ZERO), Access::default());
+        for (is_reload, secret, expected) in [
+            (false, "first", "first"),
+            (false, "renewed", "renewed"),
+            (true, "", "renewed"),
+            (true, "own", "own"),
+            (false, "latest", "own"),
+            (true, "", "latest"),
+        ] {
+            if is_reload {
+                access.reload_tokens(&mut cx, vec![(AgentToken::Agent, secret.to_owned())]);
+            } else {
+                access.set_enrolled(&mut cx, AgentToken::Agent, secret.to_owned());
+            }
+            assert_eq!(cx.config.acl.agent_token.as_deref(), Some(expected));
+        }
     }
 
     #[test]

@@ -203,6 +203,9 @@ pub enum NotReady {
         "files in this server's data directory were deleted or replaced: see `lictor status` before you restart it"
     )]
     LostFiles,
+    /// The agent is cut off, and the cluster refuses to renew its credentials.
+    #[error("the cluster refuses this agent's identity, so the agent must enroll again: see its log")]
+    MustEnroll,
 }
 
 #[cfg(test)]

@@ -193,6 +193,12 @@ impl Recovered {
         Err(format!("{file} holds a snapshot for a new cluster: {remedy}, or remove {file}"))
     }
 
+    /// Returns whether the keyrings of the LAN pool and of the WAN pool are stored.
+    #[must_use]
+    pub fn has_keyrings(&self) -> [bool; 2] {
+        keyring::files(self.files.contains_key(state_file::IMPORTED)).map(|file| self.files.contains_key(file))
+    }
+
     fn check_keyrings(&self, config: &Config) -> Result<(), String> {
         let pools = if config.wan.is_some() { 2 } else { 1 };
         for file in &keyring::files(self.files.contains_key(state_file::IMPORTED))[..pools] {

@@ -96,6 +96,12 @@ impl View {
         &self.pool_view.trust
     }
 
+    /// Returns the number of this datacenter's servers that are alive in gossip.
+    #[must_use]
+    pub fn live_servers(&self) -> usize {
+        self.pool_view.live_servers
+    }
+
     /// Returns the tokens whose rules name unknown resources. Such rules are ignored. Also returns the index of the
     /// last change to any token.
     pub fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {

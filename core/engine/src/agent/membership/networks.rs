@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Membership;
 use crate::agent::context::Context;
 use crate::agent::raft_view::RaftView;
-use crate::gossip::{Admission, Gossip, Member, Outsider, Status, Tags};
+use crate::gossip::{Admission, Gossip, Keyring, Member, Outsider, Status, Tags};
 use crate::identity::{Event, LOG_ID_TAG};
 use crate::peers::server_info::{CLOSED_TAG, ROLE, ROLE_OF_SERVERS, ServerInfo};
 use crate::trust::{Pool, Rejection, Stored, Trust};
@@ -14,6 +14,16 @@ impl Membership {
     /// Returns the rules for this agent's peers.
     pub(in crate::agent) fn trust(&self) -> &Trust {
         &self.view.trust
+    }
+
+    /// Replaces the keyrings of the pools with those that a renewal has brought.
+    pub(in crate::agent) fn replace_keyrings(&mut self, lan: Option<Keyring>, wan: Option<Keyring>) {
+        if let Some(keyring) = lan {
+            self.gossip.replace_keyring(keyring);
+        }
+        if let Some((pool, keyring)) = self.wan.as_mut().zip(wan) {
+            pool.gossip.replace_keyring(keyring);
+        }
     }
 
     /// Derives the rules for peers from the configuration and the present state. Call this after the state has been

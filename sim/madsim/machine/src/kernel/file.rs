@@ -131,6 +131,10 @@ pub(crate) mod functions {
         change_name(writable(&path), None, || real::remove_file(&path))
     }
 
+    pub fn remove_dir(_: impl AsRef<Path>) -> io::Result<()> {
+        crate::kernel::world::unsimulated("std::fs::remove_dir")
+    }
+
     pub fn set_permissions(path: impl AsRef<Path>, permissions: Permissions) -> io::Result<()> {
         real::set_permissions(writable(&path), permissions)
     }
