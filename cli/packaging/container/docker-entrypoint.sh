@@ -39,6 +39,11 @@ if [ -n "${CONSUL_LOCAL_CONFIG:-}" ]; then
     fail "cannot write CONSUL_LOCAL_CONFIG to $config_dir/local.json: make the directory writable for user $(id -u)"
 fi
 
+# With a join token, the image's default command would start a development server instead of joining the cluster.
+if [ -n "${LICTOR_JOIN_TOKEN:-}${LICTOR_JOIN_TOKEN_FILE:-}" ] && [ "$*" = 'agent -dev -client 0.0.0.0' ]; then
+  set -- agent
+fi
+
 case ${1:--help} in
 agent)
   shift
@@ -57,6 +62,11 @@ agent)
   fi
   is_dev "$@" || set -- "-data-dir=$data_dir" "$@"
   set -- consul agent "-config-dir=$config_dir" "$@"
+  ;;
+init | enroll)
+  subcommand=$1
+  shift
+  set -- lictor "$subcommand" "-config-dir=$config_dir" "-data-dir=$data_dir" "$@"
   ;;
 consul | lictor) ;;
 -* | help) set -- consul "$@" ;;

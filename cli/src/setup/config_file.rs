@@ -1,6 +1,7 @@
 //! Writes the text of `cluster.hcl`, and checks it against the other files of the configuration directory.
 
 use std::fmt::Write as _;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -89,6 +90,12 @@ impl Existing {
     /// Reads a configuration directory, which need not exist.
     pub(super) fn read(directory: &Path) -> Result<Self, String> {
         let directory = absolute(directory)?;
+        if directory.read_dir().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+            return Err(format!(
+                "cannot read {}: permission denied. Run the command as root, or choose another -config-dir",
+                directory.display()
+            ));
+        }
         let settings = ConfigDir::read(&directory)?;
         let file = directory.join(NAME);
         if file.symlink_metadata().is_ok() && !settings.enables_enrollment() {
@@ -185,7 +192,7 @@ impl Existing {
             let role = if role == Role::Server { "server" } else { "client agent" };
             return Err(format!(
                 "this machine would be a {role} in datacenter {datacenter} with the domain {domain}, but the files in \
-                 {directory} set {} otherwise: use the right join token or snapshot, or edit the files",
+                 {directory} have another value for {}: use the right join token or snapshot, or edit the files",
                 conflicts.join(" and ")
             ));
         }
@@ -258,7 +265,7 @@ mod tests {
         let renamed = Options { node: Some("s2".to_owned()), ..Options::default() };
         assert!(configure(directory, &renamed, SERVER).unwrap_err().contains("would change its node_name"));
         let client = Membership { role: Role::Client, ..SERVER };
-        assert!(configure(directory, &Options::default(), client).unwrap_err().contains("set server otherwise"));
+        assert!(configure(directory, &Options::default(), client).unwrap_err().contains("another value for server"));
     }
 
     #[test]

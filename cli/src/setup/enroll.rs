@@ -44,6 +44,9 @@ pub(crate) struct Args {
     /// Arguments are refused by the command itself, because the parser's error would quote a join token.
     #[arg(hide = true)]
     arguments: Vec<String>,
+    /// Refused like an argument, so that the error names the alternative.
+    #[arg(long, hide = true)]
+    token: Option<String>,
 }
 
 pub(crate) fn run(args: &Args) -> ExitCode {
@@ -51,9 +54,10 @@ pub(crate) fn run(args: &Args) -> ExitCode {
 }
 
 fn enroll(args: &Args) -> Result<(), String> {
-    let file = args.token_file.as_deref().filter(|_| args.arguments.is_empty()).ok_or(
-        "pass the join token with -token-file=FILE, or on standard input with -token-file=-. The command takes no \
-         arguments, which other users could read in the process list",
+    let exposes_token = args.token.is_some() || !args.arguments.is_empty();
+    let file = args.token_file.as_deref().filter(|_| !exposes_token).ok_or(
+        "pass the join token with -token-file=FILE, or on standard input with -token-file=-. The command does not \
+         accept it as an argument, which other users could read in the process list",
     )?;
     let token = read_token(file)?;
     let membership = Membership { role: token.role, datacenter: &token.datacenter, domain: &token.domain };

@@ -13,7 +13,7 @@ pub(super) const PACKAGE_DATA_DIR: &str = "/var/lib/lictor";
 /// The directories, the name and the addresses of an agent. An absent option defaults to the existing configuration.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Options {
-    /// Directory for the configuration file cluster.hcl.
+    /// Directory for the configuration file cluster.hcl. [default: /etc/lictor]
     #[arg(long, value_name = "path", default_value = PACKAGE_CONFIG_DIR)]
     pub(super) config_dir: PathBuf,
     /// Directory for the agent's identity and data. [default: /var/lib/lictor]

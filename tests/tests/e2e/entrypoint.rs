@@ -6,7 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 
 use lictor_test_require::require;
 use lictor_tests::agent::{Process, Signal};
+use lictor_tests::enrolled::Site;
 use lictor_tests::installed::{Installed, ask, finished, ready_file};
+use lictor_tests::wait::until;
 
 const ENTRYPOINT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/packaging/container/docker-entrypoint.sh");
 
@@ -122,4 +124,20 @@ fn health_check_follows_the_address_file_unless_it_is_given_an_address() {
     agent.signal(Signal::TERM);
     agent.wait();
     assert!(!installed.path("addresses").exists());
+}
+
+#[test]
+fn default_command_joins_the_cluster_of_a_join_token() {
+    let site = Site::new();
+    let first = site.found("s1");
+    let installed = Installed::create();
+    let ip = site.machine("container").ip;
+    let variables = [
+        ("LICTOR_JOIN_TOKEN", &*first.join_token(&[])),
+        ("CONSUL_BIND", &format!("-bind={ip}")),
+        ("CONSUL_CLIENT", &format!("-client={ip}")),
+    ];
+    let _agent = start(&installed, &variables, &["agent", "-dev", "-client", "0.0.0.0"]);
+    until("the container has joined", || first.run(&["members"]).stdout.contains(&format!("{ip}:8301")).then_some(()));
+    assert!(installed.path("data dir/identity/key.pem").exists());
 }
