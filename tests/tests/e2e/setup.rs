@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::{fs, io, thread};
 
 use lictor_core::enrollment::JoinToken;
@@ -222,18 +222,19 @@ fn lose_the_reply(listener: &TcpListener, server: SocketAddr) {
     let (machine, _) = listener.accept().unwrap();
     let server = TcpStream::connect(server).unwrap();
     let has_answered = AtomicBool::new(false);
-    let is_withholding = AtomicBool::new(false);
+    // The machine reacts first to the server's greeting, and then to its part of the handshake.
+    let reactions = AtomicUsize::new(0);
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut block = [0; 4096];
             while let Ok(count @ 1..) = (&machine).read(&mut block) {
-                is_withholding.store(has_answered.load(Ordering::SeqCst), Ordering::SeqCst);
+                reactions.fetch_add(has_answered.swap(false, Ordering::SeqCst).into(), Ordering::SeqCst);
                 let _ = (&server).write_all(&block[..count]);
             }
         });
         let mut block = [0; 4096];
         while let Ok(count @ 1..) = (&server).read(&mut block)
-            && !is_withholding.load(Ordering::SeqCst)
+            && reactions.load(Ordering::SeqCst) < 2
         {
             has_answered.store(true, Ordering::SeqCst);
             (&machine).write_all(&block[..count]).unwrap();
