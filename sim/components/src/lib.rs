@@ -20,6 +20,8 @@ mod acl_records;
 mod calls;
 mod certificates;
 mod changes;
+#[cfg(test)]
+mod enrollment;
 mod exec;
 mod formats;
 mod gossip;

@@ -5,9 +5,12 @@
 
 pub mod acl;
 pub mod catalog;
+pub mod enrollment;
 #[doc(hidden)]
 pub mod exec;
 pub mod history;
+#[doc(hidden)]
+pub mod machine;
 #[doc(hidden)]
 pub mod provider;
 pub mod random;

@@ -18,6 +18,7 @@ pub(crate) mod disk_space;
 pub(crate) mod dns;
 pub(crate) mod draining;
 pub(crate) mod elections;
+pub(crate) mod enrollment;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod expiry;

@@ -164,6 +164,8 @@ pub(crate) struct Cluster {
     pub(crate) is_full: bool,
     /// The state files of the host [`US`]. A restart keeps these files, but not the log.
     pub(crate) files: BTreeMap<String, Vec<u8>>,
+    /// The whole data directories of some hosts, including their logs.
+    pub(crate) disks: BTreeMap<usize, BTreeMap<String, Vec<u8>>>,
     /// The commands that an earlier release has committed. If there are any, each server starts with a log of them.
     pub(crate) old_log: Vec<Command>,
     /// The keys with which the host [`US`] authenticates connections.
@@ -235,7 +237,12 @@ impl Cluster {
                 recovered.log.hard_state = HardState { term: Term(1), commit: index, ..HardState::default() };
             }
         }
+        self.create_from(config, recovered, rng);
+    }
 
+    /// Starts or restarts an agent with the given data, without running its first batch.
+    pub(crate) fn create_from(&mut self, config: Config, recovered: Recovered, rng: &mut Rng) {
+        let host = host_at(config.address);
         self.agents.insert(host, Agent::start(config, rng.u64(), recovered, self.now));
         self.raft_packets.remove(&host);
         self.enqueue(host, Input::Timeout);
@@ -493,16 +500,24 @@ impl Cluster {
             Output::Discard(_) => self.discards.push(host),
             Output::Persist(write) => {
                 self.last_write = write.seq;
+                self.disks.entry(host).and_modify(|disk| super::apply(disk, &write.ops));
                 self.finish(host, Input::Persisted(write.seq));
             }
             Output::Job(job) => {
+                self.disks.entry(host).and_modify(|disk| super::apply(disk, &job.ops));
                 if host == US && !self.is_full {
                     super::apply(&mut self.files, &job.ops);
                 }
                 let outcome = if self.is_full { JobOutcome::NoRoom } else { JobOutcome::Done };
                 self.enqueue(host, Input::JobDone { id: job.id, outcome });
             }
-            Output::Reserve { file, size } => self.enqueue(host, Input::Reserved { file, size, granted: true }),
+            Output::Reserve { file, size } => {
+                if let Some(disk) = self.disks.get_mut(&host) {
+                    let content = disk.entry(file.clone()).or_default();
+                    content.resize(content.len().max(size as usize), 0);
+                }
+                self.enqueue(host, Input::Reserved { file, size, granted: true });
+            }
             Output::Background(task) => match task.run() {
                 Some(outcome) => {
                     self.background_reads += 1;

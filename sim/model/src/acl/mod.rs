@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `changes.rs` | commands for tokens, policies and roles |
 //! | `login.rs` | auth methods, binding rules and logins |
+//! | `issued.rs` | the tokens of enrolled machines |
 //! | `replica.rs` | replication to a secondary datacenter, and restores |
 //! | `queries.rs` | reads |
 //! | `rights.rs` | rules and their evaluation |
@@ -11,6 +12,7 @@
 //! | `requests.rs` | random changes and queries, for the tests that use the model |
 
 mod changes;
+mod issued;
 mod login;
 mod queries;
 mod replica;
@@ -145,7 +147,7 @@ impl Tables {
         self.tokens.get(secret).map(Arc::as_ref)
     }
 
-    fn by_accessor(&self, accessor: Uuid) -> Option<&Token> {
+    pub(crate) fn by_accessor(&self, accessor: Uuid) -> Option<&Token> {
         rows(&self.tokens).find(|token| token.accessor() == accessor)
     }
 

@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::State;
 use crate::catalog::{Catalog, NodeRows};
+use crate::enrollment::Tables as Enrollment;
 
 /// The progress of restores.
 #[derive(Clone, Debug, Default)]
@@ -112,9 +113,17 @@ impl State {
             let delay = delays.entry(key.clone()).or_insert(Delay { since: at, length });
             delay.length = delay.length.max(length);
         }
+        let running = self.acl.clone();
         self.acl.restore(at, &image.acl);
+        // The running cluster keeps its authorities, its machines and their tokens.
+        if let Some(enrollment) = &self.enrollment {
+            for accessor in image.enrollment.iter().chain([enrollment]).flat_map(Enrollment::accessors) {
+                self.acl.take_over(&running, accessor);
+            }
+        }
         *self = Self {
             acl: self.acl.clone(),
+            enrollment: self.enrollment.as_ref().map(Enrollment::without_join_tokens),
             applied: self.applied,
             shift,
             restored_at: at,
@@ -134,9 +143,11 @@ impl State {
 
     /// Returns the state after the first entry of a cluster that starts from `image`, with indexes above `min_index`.
     pub fn bootstrapped(image: &Self, min_index: Index) -> Self {
-        let mut state = Self { applied: Index(1), shift: min_index.0, protocol: Protocol::V11, ..Self::default() };
+        let protocol = image.protocol.max(Protocol::V11);
+        let mut state = Self { applied: Index(1), shift: min_index.0, protocol, ..Self::default() };
         state.acl.upgrade(state.protocol);
         state.restore(image);
+        state.enrollment = image.enrollment.as_ref().map(Enrollment::without_join_tokens);
         state
     }
 
@@ -154,6 +165,7 @@ impl State {
         catalog.coordinates = contents.coordinates.into_iter().map(|it| (Name::of(&it.node), it)).collect();
         Self {
             acl,
+            enrollment: store.enrollment().map(Enrollment::from_table),
             applied: store.index(),
             shift: store.visible_index().0 - store.index().0,
             restored_at: store.restored_at(),
@@ -212,6 +224,7 @@ impl State {
         same("prepared queries", &actual.queries, &expected.queries)?;
         same("autopilot settings", [&actual.autopilot], [&expected.autopilot])?;
         same("history settings", [store.has_history()], [self.history.prefixes().next().is_some()])?;
+        same("tables of enrollment", store.enrollment().map(Enrollment::from_table), self.enrollment.clone())?;
         same("protocol versions", [store.protocol()], [self.protocol])?;
         same(
             "indexes",

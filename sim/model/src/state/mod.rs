@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use lictor_core::api::enrollment::Refusal;
 use lictor_core::api::history::Problem;
 use lictor_core::api::kv::{Entry, Key, Lifetime};
 use lictor_core::api::operator::Autopilot;
@@ -23,9 +24,9 @@ use lictor_core::store::{Command, Delay, Store, Topic};
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-use crate::acl;
 use crate::catalog::{Catalog, Writer};
 use crate::history::{History, Write};
+use crate::{acl, enrollment};
 
 /// The expected contents of a store. Cloning is O(1). All indexes except `applied` are the ones that clients see.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +73,8 @@ pub struct State {
     pub queries_changed: Index,
     /// The ACL records.
     pub acl: acl::Tables,
+    /// The state of enrollment, if the cluster uses it.
+    pub enrollment: Option<enrollment::Tables>,
     /// The autopilot settings.
     pub autopilot: Arc<Autopilot>,
     /// The keys that the running command has changed. Empty between commands.
@@ -190,6 +193,11 @@ impl State {
             }
             Command::Restore { id, step } => self.continue_restore(*id, step, load)?,
             Command::Acl(command) => return self.acl.apply(self.index(), command.clone()),
+            Command::Enrollment(command) => {
+                let index = self.index();
+                let tables = self.enrollment.as_mut().ok_or(Refusal::NotEnabled)?;
+                return Ok(tables.apply(&mut self.acl, index, command)?);
+            }
         }
         Ok(Response::Done(true))
     }

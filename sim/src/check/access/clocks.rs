@@ -104,7 +104,7 @@ impl Clocks {
     }
 
     /// Returns the latest wall-clock time that the judges have seen between the simulated times `since` and `now`.
-    pub(super) fn latest(&self, judges: Judges, since: Instant, now: Instant) -> Duration {
+    pub(crate) fn latest(&self, judges: Judges, since: Instant, now: Instant) -> Duration {
         let offset = self.periods(judges, since).map(|period| period.highest_offset).max();
         offset.unwrap_or_default() + now.since(Instant::ZERO)
     }

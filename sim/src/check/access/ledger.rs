@@ -23,7 +23,7 @@ const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
 /// Returns whether a log entry may have changed the ACL records.
 pub(crate) const fn changes_acl(step: &Step) -> bool {
-    step.effect.is_restore || matches!(step.command, Some(Command::Acl(_)))
+    step.effect.is_restore || matches!(step.command, Some(Command::Acl(_) | Command::Enrollment(_)))
 }
 
 /// Returns the model's state at the log index `low`, and each later state in which the ACL records may differ.

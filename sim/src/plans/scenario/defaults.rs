@@ -119,7 +119,7 @@ impl Outline {
             snapshots: (scenario.preset.small_in == Some(1)).then(|| draw_snapshots(rng, scenario.preset.piece_bytes)),
             // With the `operator` workload, the operator adds the servers and gossip is not used.
             pool: (!has("operator")).then(|| PoolPlan {
-                expects: has("bootstrap"),
+                expects: has("bootstrap") || has("enrollment"),
                 retry_ms: 1_000,
                 push_pull_ms: 5_000,
                 reconnect_ms: 3_000,

@@ -15,7 +15,7 @@ use lictor_core::rng::Rng;
 use serde::{Deserialize, Deserializer};
 
 use crate::traffic::workload::{
-    Cluster, access, bootstrap, cleanup, kinds, login, pools, recipes, resolvers, wan_keys,
+    Cluster, access, bootstrap, cleanup, enrollment, kinds, login, pools, recipes, resolvers, wan_keys,
 };
 use crate::world::fault::{self, Frame, Needs, Severity};
 pub use crate::world::kernel::plan::ScenarioName;
@@ -43,13 +43,13 @@ impl Scenario {
     /// Returns whether [access control](access) can be added to this scenario's plans.
     ///
     /// The exceptions are:
-    /// - `acl`, `acl-admin` and `text`, which set up access control themselves.
+    /// - `acl`, `acl-admin`, `enrollment` and `text`, which set up access control themselves.
     /// - `imports`, which replaces all tokens.
     /// - `members`, in which an operator replaces the agents' peer discovery.
     /// - `bench`, whose results must stay comparable.
     #[must_use]
     pub fn can_have_access_control(&self) -> bool {
-        !matches!(self.name, "acl" | "acl-admin" | "imports" | "text" | "members" | "bench")
+        !matches!(self.name, "acl" | "acl-admin" | "enrollment" | "imports" | "text" | "members" | "bench")
     }
 
     pub(crate) fn has_client_agents(&self) -> bool {
@@ -292,7 +292,7 @@ impl Plan {
         if ["kv", "members"].contains(&name.name) {
             fault::deletions::add(&mut stream(seed, Stream::Workload("deletions", 0)), frame, &mut plan.faults);
         }
-        if name.name == "cluster" {
+        if ["cluster", "enrollment"].contains(&name.name) {
             let mut rng = stream(seed, Stream::Workload("call outage", 0));
             fault::messages::add_call_outage(&mut rng, frame, &mut plan.faults);
         }
@@ -331,7 +331,7 @@ impl Plan {
         if name.name == mixed::NAME {
             crate::traffic::workload::registrations::add_overlaps(&mut plan);
         }
-        if plan.has(bootstrap::KIND.key) {
+        if plan.has(bootstrap::KIND.key) || plan.has(enrollment::KIND.key) {
             fault::add_founding_crashes(&mut rng, &mut plan.faults);
             if !plan.pool.as_ref().is_some_and(|pool| pool.expects) {
                 plan.hosts[1..].iter_mut().for_each(|host| host.joins = !host.client);

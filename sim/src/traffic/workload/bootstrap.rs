@@ -85,12 +85,19 @@ struct Operator {
     counts: Complications,
 }
 
-fn build(plan: &Plan, mut settings: Settings) -> Built {
+/// Returns the servers that found the cluster. Fails if they could not start from a snapshot.
+pub(super) fn founders(plan: &Plan) -> Result<Vec<usize>, String> {
     let expects = plan.pool.as_ref().is_some_and(|pool| pool.expects);
     let founders: Vec<usize> = (0..plan.servers()).filter(|host| expects || !plan.hosts[*host].joins).collect();
-    let Some(&last) = founders.last().filter(|_| expects || founders.len() == 1) else {
+    if founders.is_empty() || !expects && founders.len() > 1 {
         return Err("set `pool.expects`, or set `joins` on all servers but one".to_owned());
-    };
+    }
+    Ok(founders)
+}
+
+fn build(plan: &Plan, mut settings: Settings) -> Built {
+    let founders = founders(plan)?;
+    let last = founders[founders.len() - 1];
     if plan.has(upgrade::KIND.key) {
         return Err("earlier releases cannot start from a snapshot: remove `upgrade`".to_owned());
     }
@@ -121,7 +128,7 @@ fn draw_store(rng: &mut Rng) -> Store {
 }
 
 /// Runs `lictor snapshot bootstrap` on a stopped host. A first attempt may end in a power loss.
-fn run_command(world: &mut World, host: usize, store: &Store, options: &Options) -> CheckOutcome {
+pub(super) fn run_command(world: &mut World, host: usize, store: &Store, options: &Options) -> CheckOutcome {
     let target = &mut world.hosts[host];
     for is_interrupted in [target.disk_rng.one_in(3), false] {
         let checksum = store.kv_len() as u64;

@@ -405,6 +405,8 @@ mod tests {
         assert!(missing.contains("Kv::DeleteTree") && missing.contains("Acl::Change::Bootstrap"), "{missing:?}");
         // The `expiry` scenario covers these requests. That scenario also reads with a narrowly scoped token.
         missing.retain(|kind| !["Kv::PutWithTtl", "Kv::GetWithTtl", "Kv::Page"].contains(&kind.as_str()));
+        // These requests need a cluster that uses enrollment. The `enrollment` scenario sends them with weak tokens.
+        missing.retain(|kind| !kind.starts_with("Enrollment"));
         let config = Config::new(PeerId::default(), "n1", "10.0.0.1:8300".parse().unwrap());
         let mut targets = Targets {
             rng: &mut Rng::seeded(1),
