@@ -16,7 +16,9 @@ fn documented_commands_create_a_secured_cluster() {
     // The page uses fixed ports. To avoid conflicts, derive unique loopback addresses from a port that this test holds.
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     let [high, low] = held.local_addr().unwrap().port().to_be_bytes();
-    let page = PAGE.replace("127.0.0.1", &format!("127.{high}.{low}.1"));
+    // The tests in `emergencies/enrollment.rs` run the last section.
+    let (tutorial, _) = PAGE.split_once("\n## On real machines\n").unwrap();
+    let page = tutorial.replace("127.0.0.1", &format!("127.{high}.{low}.1"));
     let directory = tempfile::tempdir().unwrap();
     let mut shell = Shell::start(directory.path());
     shell.run("set -eo pipefail; exec 2>&1");

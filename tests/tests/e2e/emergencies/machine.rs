@@ -1,12 +1,12 @@
 //! A machine on which an operator types the manual's commands: a directory, a shell and the agent that it supervises.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use lictor_tests::wait::{TIMEOUT, until_within};
-use lictor_tests::{Answer, Http};
+use lictor_tests::{Answer, Http, binary};
 use serde_json::Value;
 
 use crate::acl::ROOT;
@@ -16,7 +16,7 @@ use crate::page::{Example, Runner};
 const SYSTEMCTL: &str = r#"
 systemctl() {
     case "$*" in
-    "start lictor")
+    "start lictor" | "enable --now lictor")
         lictor agent -config-dir=etc/lictor >> agent.log 2>&1 &
         agent=$!
         until (: < "/dev/tcp/${CONSUL_HTTP_ADDR/://}") 2> /dev/null; do
@@ -29,8 +29,12 @@ systemctl() {
     esac
 }"#;
 
+/// The agent's configuration in the package.
+const PACKAGED: &str = include_str!("../../../../cli/packaging/agent.hcl");
+
 /// The commands that an operator repeats until the cluster has settled. Any other command gets one attempt.
-const REPEATED: [&str; 4] = ["lictor status", "lictor members", "lictor kv get", "lictor acl set-agent-token"];
+const REPEATED: [&str; 5] =
+    ["lictor status", "lictor tls status", "lictor members", "lictor kv get", "lictor acl set-agent-token"];
 
 /// The words that precede a value which differs between runs.
 const VARYING: [&str; 6] = ["ID", "index", "(index:", "snapshot", "entry", "term"];
@@ -73,6 +77,40 @@ impl Machine {
         ));
         machine.must("systemctl start lictor");
         machine
+    }
+
+    /// Installs the package in `root`, without starting the agent. A wrapper around `lictor` replaces the defaults that
+    /// depend on the machine: the host name, the addresses and the directories.
+    pub(super) fn with_package(root: PathBuf, name: &str, ip: Ipv4Addr) -> Self {
+        for directory in ["bin", "etc/lictor", "var/lib/lictor"] {
+            fs::create_dir_all(root.join(directory)).unwrap();
+        }
+        let data = root.join("var/lib/lictor").display().to_string();
+        fs::write(root.join("etc/lictor/agent.hcl"), PACKAGED.replace("/var/lib/lictor", &data)).unwrap();
+        let address = SocketAddr::from((ip, 8500));
+        let mut machine = Self { runner: Runner::start(&root, normalize), root, address };
+        let lictor = binary::lictor().display();
+        let host = format!("-node={name} -bind={ip} -client={ip}");
+        // The shell writes the wrapper, because a file that any thread of the tests has open cannot be executed.
+        machine.runner.output(&format!(
+            r#"cat > bin/lictor <<'END'
+#!/bin/sh
+case $1 in
+init | enroll) set -- "$@" {host} -config-dir=etc/lictor -data-dir={data} ;;
+agent) set -- "$@" {host} ;;
+esac
+exec {lictor} "$@"
+END
+chmod +x bin/lictor
+export PATH=$PWD/bin:$PATH CONSUL_HTTP_ADDR={address}
+{SYSTEMCTL}"#
+        ));
+        machine
+    }
+
+    /// Runs a command of the manual that starts the agent, which `systemctl` can then stop.
+    pub(super) fn start_in_background(&mut self, command: &str) {
+        self.must(&format!("{{ {command} >> agent.log 2>&1 & agent=$!; }}"));
     }
 
     pub(super) fn address(&self) -> SocketAddr {

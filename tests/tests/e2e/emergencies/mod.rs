@@ -1,6 +1,7 @@
 //! Runs the emergency procedures of `docs/guide/upgrading.md` and `docs/guide/recovery.md` as the pages give them, and
 //! compares their output. The tests themselves do only what a page says in prose, such as installing a release.
 
+mod enrollment;
 mod machine;
 mod site;
 
@@ -14,10 +15,13 @@ use self::site::{CLIENT, PRIMARY, SECONDARY, SERVERS, Site};
 use super::page::{Step, procedure};
 use super::releases::{FIFTH, LATEST, PROTOCOL, unpack};
 
+fn guide(name: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guide").join(name)).unwrap()
+}
+
 /// Returns the `console` blocks below a heading of a guide. Panics if the test would not run all of them.
-fn blocks<const COUNT: usize>(guide: &str, heading: &str) -> [Vec<Step>; COUNT] {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guide").join(guide)).unwrap();
-    let blocks = procedure(&page, heading).try_into();
+fn blocks<const COUNT: usize>(name: &str, heading: &str) -> [Vec<Step>; COUNT] {
+    let blocks = procedure(&guide(name), heading).try_into();
     blocks.unwrap_or_else(|found: Vec<_>| panic!("{heading} has {} blocks instead of {COUNT}", found.len()))
 }
 
