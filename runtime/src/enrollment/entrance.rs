@@ -75,7 +75,12 @@ pub(crate) async fn turn_away(mut stream: TcpStream, from: SocketAddr, greeting:
         Greeting::ForbiddenSource => "the address is outside serf_lan_allowed_cidrs",
         Greeting::OtherVersion => "the machine uses another version of the exchange",
     };
-    tracing::warn!(target: RATE_LIMITED, "enrollment: refused a connection from {from}: {why}");
+    if greeting == Greeting::Starting {
+        // This is normal: a starting server asks itself for a renewal.
+        tracing::debug!("enrollment: refused a connection from {from}: {why}");
+    } else {
+        tracing::warn!(target: RATE_LIMITED, "enrollment: refused a connection from {from}: {why}");
+    }
     // Ignore errors, because the peer may have disconnected.
     let _ = stream.write_all(&[greeting as u8]).await;
     tls::close_after_refusal(stream).await;

@@ -452,3 +452,14 @@ fn only_a_ca_with_its_own_key_can_sign() {
     let error = ClusterAuthority::new(&CaKey { certificate, key: key.serialize_der() }).unwrap_err();
     assert!(error.contains("cannot sign"), "{error}");
 }
+
+#[test]
+fn ca_whose_name_cannot_be_reproduced_is_refused() {
+    let mut parameters = rcgen::CertificateParams::default();
+    parameters.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, "a");
+    // This is the same attribute, given by its object identifier.
+    parameters.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 11]), "b");
+    let (certificate, key) = crate::tls::sign_authority(parameters).unwrap();
+    let ca = CaKey { certificate: certificate.der().to_vec(), key: key.serialize_der() };
+    assert!(ClusterAuthority::new(&ca).unwrap_err().contains("repeats an attribute"));
+}

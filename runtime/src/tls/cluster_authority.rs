@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use lictor_core::api::enrollment::Role;
 use lictor_core::enrollment::{CaKey, certificate_names};
+use lictor_tls::trust::names_issuer;
 use rcgen::{Issuer, KeyUsagePurpose};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::key::generate_key;
 use super::signer::{Signer, satisfies_name_constraints};
 use super::signing::{authority_name, dated, named, sign_agent, sign_authority};
 use crate::clock::time_of_day;
@@ -75,7 +77,8 @@ impl ClusterAuthority {
     ///
     /// # Errors
     ///
-    /// Fails if the certificate is corrupt or is not a CA's, or if the key is unusable or belongs to another certificate.
+    /// Fails if the certificate is corrupt, is not a CA's or has an unsupported subject, or if the key is unusable or
+    /// belongs to another certificate.
     pub fn new(ca: &CaKey) -> Result<Self, String> {
         let unusable = |why: String| format!("the CA certificate cannot be used: {why}");
         let key = PrivateKeyDer::try_from(ca.key.clone()).map_err(|why| format!("the CA key is corrupt: {why}"))?;
@@ -92,6 +95,14 @@ impl ClusterAuthority {
         let may_sign = issuer.key_usages().is_empty() || issuer.key_usages().contains(&KeyUsagePurpose::KeyCertSign);
         if !parsed.is_ca() || !may_sign {
             return Err("this certificate cannot sign other certificates: use a CA certificate".to_owned());
+        }
+
+        // `rcgen` rebuilds the issuer's name and keeps one value per attribute. Peers compare the names byte for byte.
+        let trial = generate_key().and_then(|key| named("trial").signed_by(&key, &issuer));
+        if !names_issuer(trial.map_err(|error| unusable(error.to_string()))?.der(), &certificate) {
+            return Err(unusable(
+                "its subject repeats an attribute, such as OU or DC: use a CA without that".to_owned(),
+            ));
         }
         Ok(Self { certificate, issuer })
     }

@@ -366,7 +366,7 @@ fn entrance_records_name_the_machine_and_contain_no_secret() {
     let expected = serde_json::json!({
         "time": "1970-01-01T00:00:00.000000Z", "node": "s1", "source": "10.0.0.7:1", "accessor": null,
         "auth": "join-token", "access": "write", "operation": "enrollment.enroll", "endpoint": "entrance",
-        "objects": [{ "type": "node", "name": "c1" }, { "type": "join-token", "name": ID.to_string() }],
+        "objects": [{ "type": "join-token", "name": ID.to_string() }, { "type": "node", "name": "c1" }],
         "outcome": "success",
     });
     assert_eq!(record(enroll.clone(), Ok(Response::Done(true))), expected);
