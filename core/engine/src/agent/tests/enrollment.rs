@@ -441,6 +441,8 @@ fn rotation_waits_for_live_machines_and_drops_what_missed_it() {
     server.renew_founder(report(&[1, 2], 1, &[1]));
     assert_eq!(server.rotate(Step::Issue, 3), waiting(Obstacle::LacksKey));
     server.renew_founder(report(&[1, 2], 1, &[1, 2]));
+    // This report was delayed.
+    server.renew_founder(report(&[1], 1, &[1]));
     server.rotate(Step::Issue, 3).unwrap();
 
     let new_token = server.join_token(Role::Client, 1);

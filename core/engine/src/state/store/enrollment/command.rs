@@ -171,12 +171,9 @@ impl Table {
                 self.record_renewal(store, machine, &stamp, changes);
                 return Ok(Outcome::Grant(applicant.name));
             }
-            Command::Renew { name, public_key, role, mut report, stamp } => {
+            Command::Renew { name, public_key, role, report, stamp } => {
                 let machine = self.recorded(&name, role, |recorded| recorded == public_key)?;
-                // A delayed report must not make the end of a rotation delete a machine that has completed it.
-                if machine.report.issuer == self.authorities.current.fingerprint() {
-                    report.issuer = machine.report.issuer;
-                }
+                let report = if self.is_setback(&machine.report, &report) { machine.report.clone() } else { report };
                 let machine = Machine { report, ..machine.clone() };
                 self.record_renewal(store, machine, &stamp, changes);
                 return Ok(Outcome::Grant(name));
@@ -221,6 +218,7 @@ impl Table {
     fn enroll(&mut self, applicant: &Applicant, now: Duration, changes: &mut TokenChanges) -> Result<Machine, Refusal> {
         let report = self.first_report();
         if let Admission::Repeat(machine) = self.admit(applicant, now)? {
+            let report = Report { keys: machine.report.keys.clone(), ..report };
             return Ok(Machine { report, ..machine.clone() });
         }
 

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::Table;
 use crate::api::agent::MemberStatus;
-use crate::api::enrollment::{Authority, JoinToken, Obstacle, Phase, Refusal, Role, Step};
+use crate::api::enrollment::{Authority, JoinToken, Obstacle, Phase, Refusal, Report, Role, Step};
 use crate::time::Duration;
 
 impl Table {
@@ -49,6 +49,20 @@ impl Table {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Returns whether `new` takes back progress that `recorded` has confirmed. Such a report was delayed, and would
+    /// stall a rotation or make its end delete the machine.
+    pub(super) fn is_setback(&self, recorded: &Report, new: &Report) -> bool {
+        let trusted: Vec<_> = self.authorities.trusted().map(Authority::fingerprint).collect();
+        let has_trust = |report: &Report| {
+            report.trusted.len() == trusted.len() && trusted.iter().all(|it| report.trusted.contains(it))
+        };
+        let has_certificate = |report: &Report| report.issuer == self.authorities.current.fingerprint();
+
+        let loses_trust = has_trust(recorded) && !has_trust(new);
+        let loses_certificate = has_certificate(recorded) && !has_certificate(new);
+        loses_trust || loses_certificate
     }
 
     /// Returns the obstacles that these members of the LAN pool present to the next step.
