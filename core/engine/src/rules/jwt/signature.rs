@@ -1,4 +1,4 @@
-//! Public keys and signature verification. This module is the engine's only use of `ring`, and it needs no randomness.
+//! Public keys and signature verification with `ring`, which needs no randomness for either.
 
 use ring::signature::{self as ring_signature, RsaPublicKeyComponents, UnparsedPublicKey};
 
