@@ -19,13 +19,14 @@
 // 3. `settings`: the table of settings, and the parsers of files and options
 // 4. `log`, `audit`, `backup`, `inspector`, `metrics`
 // 5. `plan`, `inputs`, `auto_ports`, `socket_store`: defaults, validation, and the sockets of the previous run
-// 6. `running`, `configtest`: sockets, certificates, and the start of the servers
+// 6. `running`, `configtest`, `config_dir`: sockets, certificates, and the start of the servers
 // 7. `instance`: reloads
 // 8. `embedded`, `daemon`: the two entry points
 mod audit;
 mod auto_ports;
 mod backup;
 mod blocking;
+mod config_dir;
 mod configtest;
 pub mod daemon;
 mod embedded;
