@@ -174,6 +174,15 @@ class Tour:
             name = by_longest_start(self.names, start) + rest.partition("}")[2] if rest else ""
             self.send(method, start + name + by_longest_start(QUERIES, start).format(index=self.index))
 
+    def run_enrollment(self, token: str) -> None:
+        """Sends the requests that need a cluster from `lictor init`, whose management token is `token`."""
+        created = json.loads(self.send("PUT", "acl/join-token", token=token).body)
+        self.send("GET", "acl/join-tokens", token=token)
+        self.send("GET", "operator/enrollment", token=token)
+        self.send("DELETE", f"acl/join-token/{created['ID']}", token=token)
+        self.send("PUT", "operator/enrollment/rotate", token=token)
+        self.send("GET", "operator/enrollment", token=token)
+
     def unanswered(self) -> Iterator[tuple[str, str, Any]]:
         """Yields the method, template and description of each operation that has not yet returned status 200."""
         successes = (it for it in self.responses if it.status == 200)

@@ -40,6 +40,11 @@ pub(crate) fn printable_bytes(bytes: &[u8]) -> Vec<u8> {
     escaped
 }
 
+/// Returns the first 16 digits of a CA's fingerprint, which also name the CA's files on a server.
+pub(crate) fn short_fingerprint(fingerprint: &str) -> &str {
+    &fingerprint[..fingerprint.floor_char_boundary(16)]
+}
+
 /// The `-format` option for commands that always print JSON. The option exists so that scripts can pass `-format` to
 /// every command.
 #[derive(Clone, Debug, Default, clap::Args)]

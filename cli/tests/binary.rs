@@ -149,7 +149,8 @@ fn commands_print_the_reason_for_status_500() {
                   exec true, force-leave a, info, join a, keyring -list, kv delete a, kv export, kv get -at=1 a, \
                   kv history a, kv put a b, leave, lock a true, logout -token=a, maint, members, migrate check, monitor, \
                   operator autopilot state, operator raft list-peers, operator storage, ready, reload, rtt a, \
-                  services register -name=a, snapshot save -, status, watch -type=nodes";
+                  services register -name=a, snapshot save -, status, watch -type=nodes, join-token create, \
+                  join-token list, join-token machines, tls rotate-ca";
     for line in others.split(", ") {
         let output = run(address, line);
         assert!(!output.status.success() && output_of(&output).contains("the reason"), "{line}: {output:?}");

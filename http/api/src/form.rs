@@ -131,6 +131,11 @@ pub enum ServerTask {
     StartJob,
     /// `POST /v1/acl/rules/translate`, whose body is read only after the token is checked.
     TranslateRules,
+    /// The step `begin` of `PUT /v1/operator/enrollment/rotate`, which creates a CA.
+    BeginRotation {
+        /// The generation that the client has read.
+        generation: u64,
+    },
 }
 
 /// The reason why parsing stopped.

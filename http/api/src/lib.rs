@@ -74,6 +74,7 @@ mod write_params;
 
 pub use change_stream::ChangeStream;
 pub use endpoints::acl::records::translate_rules;
+pub use endpoints::enrollment::respond as enrollment_response;
 pub use endpoints::exec;
 pub use endpoints::kv::key_text;
 pub use form::{ApiCall, Parsed, Route, ServerTask, Unparsed, text};

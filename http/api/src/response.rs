@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use http::{Method, StatusCode};
+use lictor_core::api::enrollment;
 use lictor_core::api::history::Problem;
 use lictor_core::api::{Completion, Error, ReadMeta, Reply};
 use lictor_core::error::{Busy, CommitFailure};
@@ -31,6 +32,9 @@ pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason")
 
 /// A response header with a warning for the user about a request that has succeeded.
 pub const WARNING: HeaderName = HeaderName::from_static("x-lictor-warning");
+
+/// The error for a reply that is internal to agents.
+pub(crate) const NO_REPRESENTATION: &str = "the agent returned an internal response that has no HTTP representation";
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -144,6 +148,7 @@ fn status_of(error: &Error) -> StatusCode {
         Error::History { problem: Problem::NotCovered, .. } => StatusCode::GONE,
         Error::History { problem: Problem::TooLarge, .. } => StatusCode::PAYLOAD_TOO_LARGE,
         Error::History { .. } => StatusCode::BAD_REQUEST,
+        Error::Enrollment(refusal) => status_of_enrollment(refusal),
         Error::AclDisabled => StatusCode::UNAUTHORIZED,
         Error::PermissionDenied
         | Error::Lacks { .. }
@@ -169,6 +174,27 @@ fn status_of(error: &Error) -> StatusCode {
             StatusCode::TOO_MANY_REQUESTS
         }
         _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+const fn status_of_enrollment(refusal: &enrollment::Refusal) -> StatusCode {
+    use enrollment::Refusal;
+
+    match refusal {
+        Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
+        Refusal::NoSuchToken => StatusCode::NOT_FOUND,
+        Refusal::UnknownToken
+        | Refusal::Expired
+        | Refusal::UsedUp
+        | Refusal::WrongRole { .. }
+        | Refusal::BadProof
+        | Refusal::UnknownMachine(_) => StatusCode::FORBIDDEN,
+        Refusal::TooManyTokens(_) | Refusal::TooManyMachines(_) => StatusCode::TOO_MANY_REQUESTS,
+        Refusal::NotEnabled
+        | Refusal::NameIsLive(_)
+        | Refusal::NameOfServer(_)
+        | Refusal::OutOfStep(_)
+        | Refusal::Waiting { .. } => StatusCode::CONFLICT,
     }
 }
 

@@ -66,6 +66,7 @@ expand! {
     QueryFailover QueryService QueryTemplate Registration RoleDefinition ServiceAddress ServiceIdentity
     ServiceOperation ServiceSettings ServiceUpdate SessionCheck TokenClone TokenDefinition TransactionNode Weights
     WeightsUpdate WrittenCheck WrittenService
+    NewJoinToken RotationStep
 }
 
 /// A type with which a field of a request body can be declared.

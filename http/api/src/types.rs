@@ -45,6 +45,7 @@ expand! {
     Keyring LegacyToken LocalService Member Node NodeCoordinate NodeServices QueryDns QueryFailover QueryService
     QueryTemplate RaftConfiguration RaftServer RemovedInstance RollbackOutcome ServerHealth Service ServiceAddress
     ServiceChange ServiceHealth Session SessionCheck TxnError TxnOutcome TxnResult Weights
+    Authorities Authority CreatedJoinToken EnrollmentState JoinToken Machine RotationObstacle
 }
 
 impl Omit for WeightsJson {

@@ -26,7 +26,7 @@
 //! The write is fenced: the servers apply the transaction only if the program's session still holds the lock.
 //!
 //! - [`Client`] provides the [`endpoints`] for keys, transactions, sessions, the catalog, health, events, the agent,
-//!   ACLs and operator tasks.
+//!   ACLs, enrollment and operator tasks.
 //! - Every read returns a [`Query`]. Await it to get the value, or turn it into a blocking query or a [`Watch`].
 //! - [`Client::changes`] follows many keys and services on one connection, and can keep a local copy of them.
 //! - The [`lock`] module has locks and semaphores that interoperate with Consul's.

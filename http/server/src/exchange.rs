@@ -25,6 +25,8 @@ pub(crate) struct Context {
     /// The default limits for request bodies. KV values and transactions have separate limits.
     pub(crate) limits: request_body::Limits,
     pub(crate) has_acl: bool,
+    /// The name of the agent's datacenter.
+    pub(crate) datacenter: String,
 }
 
 /// A request for a [`ServerTask`](lictor_api::ServerTask).

@@ -24,6 +24,8 @@ pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<Vec<String>, Stri
 pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 /// A future that collects metrics. It returns `None` if the agent stops first.
 pub(crate) type Gathering = Pin<Box<dyn Future<Output = Option<MetricsBody>> + Send>>;
+/// A future that creates a CA. Its output is the certificate, in DER format.
+pub(crate) type CreatingAuthority = BoxFuture<'static, Result<Vec<u8>, String>>;
 
 type Reload = dyn Fn() -> Reloading + Send + Sync;
 type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
@@ -34,6 +36,7 @@ type CurrentIndex = dyn Fn() -> Option<Index> + Send + Sync;
 type Release = dyn Fn(PeerId) -> Option<String> + Send + Sync;
 type Switch = dyn Fn() -> bool + Send + Sync;
 type HostName = dyn Fn(&str) -> BoxFuture<'static, Result<bool, Error>> + Send + Sync;
+type NewAuthority = dyn Fn() -> CreatingAuthority + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
 /// Callbacks into the host process. A request is rejected if the hook that it needs is not set.
@@ -51,6 +54,7 @@ pub struct Hooks {
     release: Option<Arc<Release>>,
     host_name: Option<Arc<HostName>>,
     remote_exec: Option<Arc<Switch>>,
+    new_authority: Option<Arc<NewAuthority>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
     pub(crate) memory_limit: Option<u64>,
     pub(crate) ui_path: Option<UiPath>,
@@ -168,6 +172,17 @@ impl Hooks {
         Self { host_name: Some(Arc::new(move |host| Box::pin(is_own(host)))), ..self }
     }
 
+    /// Sets the function that creates the CA for a rotation. The function must store the key durably before it returns
+    /// the certificate in DER format. Only an enrolled server sets this hook.
+    #[must_use]
+    pub fn on_new_authority<F, Fut>(self, create: F) -> Self
+    where
+        F: Fn() -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Vec<u8>, String>> + Send + 'static,
+    {
+        Self { new_authority: Some(Arc::new(move || Box::pin(create()))), ..self }
+    }
+
     /// Sets the audit log, which receives a record of each request.
     #[must_use]
     pub fn on_audit(self, sink: Arc<dyn AuditSink>) -> Self {
@@ -176,6 +191,10 @@ impl Hooks {
 
     pub(crate) fn metrics(&self, format: MetricsFormat) -> Option<Gathering> {
         self.metrics.as_ref().map(|gather| gather(format))
+    }
+
+    pub(crate) fn create_authority(&self) -> Option<CreatingAuthority> {
+        self.new_authority.as_ref().map(|create| create())
     }
 
     pub(crate) fn allows_remote_exec(&self) -> Option<bool> {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use lictor_core::api::acl::Records;
-use lictor_core::api::{self, Class, Response, history};
+use lictor_core::api::{self, Class, Response, enrollment, history};
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
 use lictor_core::log_text::redact;
@@ -129,6 +129,7 @@ pub(super) fn of_response(response: &Response) -> Vec<Object> {
         Response::SessionCreated(id) => vec![capability("session", &id.to_string())],
         Response::QueryCreated(id) => vec![capability("query", &id.to_string())],
         Response::Fired(event) => vec![Object::public("event", event.id)],
+        Response::Enrollment(answer) => of_enrollment(answer).into_iter().collect(),
         Response::History(read) => match &read.value {
             history::Answer::Rollback { written, deleted, .. } => {
                 let written = written.iter().map(|key| Object::new("key", key).with_verb("set"));
@@ -144,6 +145,25 @@ pub(super) fn of_response(response: &Response) -> Vec<Object> {
             _ => Vec::new(),
         },
         _ => Vec::new(),
+    }
+}
+
+/// Returns a new join token with its role, or the new CA with the rotation's step.
+fn of_enrollment(answer: &enrollment::Answer) -> Option<Object> {
+    match answer {
+        enrollment::Answer::TokenCreated(created) => {
+            Some(Object::public("join-token", created.token.id).with_verb(&created.token.role.to_string()))
+        }
+        enrollment::Answer::Rotated(rotated) => {
+            let authorities = &rotated.authorities;
+            let (step, authority) = match (&authorities.next, &authorities.previous) {
+                (Some(next), _) => ("begin", next),
+                (None, Some(_)) => ("issue", &authorities.current),
+                (None, None) => ("retire", &authorities.current),
+            };
+            Some(Object::new("new-ca", authority.fingerprint().to_string()).with_verb(step))
+        }
+        _ => None,
     }
 }
 

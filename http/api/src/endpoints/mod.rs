@@ -6,6 +6,7 @@ pub(crate) mod catalog;
 pub(crate) mod catalog_json;
 pub(crate) mod changes;
 pub(crate) mod coordinate;
+pub(crate) mod enrollment;
 pub(crate) mod event;
 pub mod exec;
 pub(crate) mod health;

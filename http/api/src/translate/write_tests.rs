@@ -28,6 +28,8 @@ query {"Name": "q", "Template": {}, "DNS": {}, "Service": {"Service": "s", "Fail
 coordinate/update {"Node": "n", "Coord": {"Vec": [0, 0, 0, 0, 0, 0, 0, 0]}}
 operator/autopilot/ {"MaxTrailingLogs": 7}
 operator/keyring {"Key": "k"}
+operator/enrollment/rotate {"Step": "issue", "Generation": 2}
+acl/join-token {"Role": "server", "Uses": 2}
 acl/bootstrap {}
 acl/token/<accessor>/clone {"Description": "d"}
 acl/token {"Policies": [{"Name": "p"}], "Roles": [{"Name": "r"}], "ServiceIdentities": [{"ServiceName": "s"}], "NodeIdentities": [{"NodeName": "n"}]}
@@ -48,7 +50,7 @@ const LENIENT_OBJECTS: [&str; 1] = ["/Definition"];
 const WITHOUT_BODY: &str = "kv/ session/renew/ session/destroy/ agent/service/deregister/ agent/service/maintenance/ \
     agent/check/pass/ agent/check/warn/ agent/check/fail/ agent/check/deregister/ agent/join/ agent/force-leave/ \
     agent/leave agent/reload agent/maintenance query/ operator/raft/peer operator/raft/transfer-leader acl/token/ \
-    acl/policy/ acl/role/ acl/auth-method/ acl/binding-rule/ acl/logout acl/destroy/ acl/clone/";
+    acl/policy/ acl/role/ acl/auth-method/ acl/binding-rule/ acl/logout acl/destroy/ acl/clone/ acl/join-token/";
 
 /// The reviewed list of parameters that a write may ignore. Client libraries add them to all requests.
 const IGNORED: &str = "dc=dc1 datacenter=dc1 pretty raw ns=default partition=default peer= stale=1 consistent leader \

@@ -21,6 +21,7 @@ macro_rules! group {
 pub mod acl;
 pub mod agent;
 pub mod catalog;
+pub mod enrollment;
 pub mod event;
 pub mod health;
 pub mod history;

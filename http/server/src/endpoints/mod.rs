@@ -5,6 +5,7 @@ mod host;
 mod jobs;
 mod metrics;
 mod process;
+mod rotation;
 mod snapshot;
 
 use lictor_api::ServerTask;
@@ -42,6 +43,7 @@ impl Endpoints {
             ServerTask::RestoreSnapshot => snapshot::receive_archive(exchange, &self.snapshots).await,
             ServerTask::ListJobs => Ok(jobs::list(&exchange, &self.jobs)),
             ServerTask::StartJob => jobs::start(exchange, &self.jobs).await,
+            ServerTask::BeginRotation { generation } => rotation::begin(exchange, generation).await,
             ServerTask::TranslateRules => Ok(response::of(lictor_api::translate_rules(&exchange.read_body().await?))),
         }
     }
