@@ -10,6 +10,7 @@ use lictor_runtime::tls::{ClusterAuthority, Holder};
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::enrolled::{Machine, Node, Site};
 use lictor_tests::until;
+use lictor_tests::wait::until_within;
 
 const NEW_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 
@@ -31,7 +32,8 @@ fn wait_for_write(node: &Node) {
 }
 
 fn wait_for_member(asked: &Node, name: &str, status: &str) {
-    until(&format!("{name} is {status}"), || {
+    // A client agent that meets only an outdated server must first see that server fail.
+    until_within(Duration::from_mins(2), &format!("{name} is {status}"), || {
         let members = asked.run(&["members"]).stdout;
         members.lines().any(|line| line.starts_with(name) && line.contains(status)).then_some(())
     });
