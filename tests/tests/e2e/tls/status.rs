@@ -85,7 +85,7 @@ struct Member {
 
 impl Member {
     fn reload(&self) {
-        self.agent.put("/v1/agent/reload", b"");
+        assert_eq!(self.agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
     }
 
     fn validate(&self, name: &str) -> String {
@@ -114,14 +114,17 @@ fn wait_for_health(agent: &Agent, handshakes: &[&str]) -> Value {
     })
 }
 
-/// Asserts that no agent has warned. Waits for a warning that `witness` is given now, so the others had time for one.
-fn assert_no_warning(members: &[&Member], witness: &Member) {
-    let quiet = || members.iter().map(|member| member.agent.output()).find(|output| output.contains(REMEDY));
-    assert_eq!(quiet(), None);
+/// Asserts that no agent has warned. First causes a warning on `witness`, so that the others have had time for theirs.
+fn assert_no_warning(members: &[&Member], witness: &Member, witness_name: &str) {
+    assert!(!witness.agent.output().contains(REMEDY), "{}", witness.agent.output());
     witness.files.trust(&[&Authority::new()]);
     witness.reload();
     witness.agent.wait_for_output("is refused by this agent on new connections");
-    assert_eq!(quiet(), None);
+
+    // A server's handshake may find the witness already broken.
+    let expected = format!("is refused by {witness_name} on");
+    let output: String = members.iter().map(|member| member.agent.output()).collect();
+    assert_eq!(output.lines().find(|line| line.contains(REMEDY) && !line.contains(&expected)), None);
 }
 
 #[test]
@@ -217,7 +220,7 @@ fn correct_replacement_with_an_intermediate_and_auto_encrypt_raises_no_warning()
     assert_eq!(done["Agents"][2]["Issuer"], "Intermediate");
     assert_eq!(json!([done["Agents"][2]["RootCA"]]), done["Agents"][2]["TrustedCAs"]);
     assert!(!s2.validate("s2").contains(REMEDY));
-    assert_no_warning(&[&s1, &s2, &c2], &c1);
+    assert_no_warning(&[&s1, &s2, &c2], &c1, "c1");
 }
 
 #[test]
@@ -234,7 +237,7 @@ fn separate_cas_for_servers_and_client_agents_raise_no_warning() {
 
     wait_for_health(&c1.agent, &["ok", "unused", "ok"]);
     assert!(!c1.validate("c1").contains(REMEDY));
-    assert_no_warning(&[&s1, &c1], &c2);
+    assert_no_warning(&[&s1, &c1], &c2, "c2");
 }
 
 #[test]
