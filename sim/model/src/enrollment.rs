@@ -154,14 +154,9 @@ impl Tables {
             }
             Command::Renew { name, public_key, role, report, stamp } => {
                 let mut machine = self.renewable(name, public_key, *role)?.clone();
-                // A delayed report cannot take back a current certificate, or the trust in exactly these authorities.
-                let progress = |report: &Report| {
-                    let trusts = |authority: &Authority| report.trusted.contains(&authority.fingerprint());
-                    let trusts_all = self.authorities.trusted().all(trusts);
-                    let trusts_no_other = report.trusted.len() == self.authorities.trusted().count();
-                    [report.issuer == self.authorities.current.fingerprint(), trusts_all && trusts_no_other]
-                };
-                if progress(&machine.report).into_iter().zip(progress(report)).all(|(before, after)| after || !before) {
+                // A delayed report cannot take back what the machine has confirmed.
+                let mut progress = self.progress(&machine.report).into_iter().zip(self.progress(report));
+                if progress.all(|(recorded, reported)| reported || !recorded) {
                     machine.report = report.clone();
                 }
                 self.record(acl, index, machine, stamp)
@@ -184,6 +179,15 @@ impl Tables {
         Ok(answer.into())
     }
 
+    /// Returns whether a report confirms the trusted authorities, and whether it confirms a current certificate.
+    fn progress(&self, report: &Report) -> [bool; 2] {
+        let mut expected: Vec<_> = self.authorities.trusted().map(Authority::fingerprint).collect();
+        let mut reported = report.trusted.clone();
+        expected.sort();
+        reported.sort();
+        [reported == expected, report.issuer == self.authorities.current.fingerprint()]
+    }
+
     /// Charges the join token unless the enrollment is a repeat, and returns the machine to record.
     fn enroll(&mut self, applicant: &Applicant, now: Duration) -> Result<Machine, Refusal> {
         if let Some(refusal) = self.refusal(applicant, now) {
@@ -193,6 +197,7 @@ impl Tables {
         let trusted = self.authorities.trusted().map(Authority::fingerprint).collect();
         let report = Report { trusted, issuer: self.authorities.current.fingerprint(), keys: Vec::new() };
         if let Some(machine) = self.machine(&applicant.name).filter(|_| self.is_repeat(applicant)) {
+            let report = Report { keys: machine.report.keys.clone(), ..report };
             let report = Report { keys: machine.report.keys.clone(), ..report };
             return Ok(Machine { report, ..machine.clone() });
         }

@@ -134,9 +134,10 @@ fn check_renewal(world: &mut World, call: &OpenCall, request: &Renewal, signer: 
 
     if grant.is_provisional {
         let provisional = |grant| Grant { lifetime: Duration::from_hours(1), is_provisional: true, ..grant };
-        let mut candidates = states(world, Index(0)).rev().filter(|(_, tables)| renewable(tables).is_ok());
+        let recorded = states(world, Index(0)).rev().filter(|(_, tables)| renewable(tables).is_ok());
+        let mut grants = recorded.filter_map(|(state, tables)| tables.grant(&state.acl, &request.name));
         require!(
-            candidates.any(|(state, tables)| tables.grant(&state.acl, &request.name).map(provisional).as_ref() == Some(grant)),
+            grants.any(|expected| provisional(expected) == *grant),
             "enrollment/provisional-from-record",
             [],
             "a provisional grant matches no record, or lasts longer than an hour: {grant:?}"

@@ -3,7 +3,7 @@
 
 use lictor_core::api::enrollment::{Answer as Enrolled, CreatedToken, Request, Role, TokenSpec};
 use lictor_core::api::{Error, Reply};
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::CallId;
 use lictor_core::io::{Input, Update};
 use lictor_core::renewal::{self, Outcome};
 use lictor_core::rng::Rng;
@@ -261,13 +261,8 @@ impl Machines {
             };
             let is_running = host.is_none_or(|host| world.agent(host).is_some());
             let Some(held) = machine.credentials.as_ref().filter(|_| is_running) else { continue };
-            // A delayed renewal may have replaced the report with an older one.
-            let model = &world.record.model;
-            let mut records =
-                model.states(Index(0), model.applied()).rev().filter_map(|it| it.enrollment.as_ref()?.machine(name));
-            let has_reported = records.any(|record| record.report.trusted == held.report.trusted);
             require!(
-                held.generation == tables.authorities.generation && has_reported,
+                held.generation == tables.authorities.generation && held.report.trusted == record.report.trusted,
                 "enrollment/machines-follow",
                 [],
                 "the machine {name} holds {held:?} and has reported {:?}, but the authorities are {:?}",
