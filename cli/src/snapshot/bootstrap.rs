@@ -8,7 +8,8 @@ use std::process::ExitCode;
 
 use lictor_core::id::Index;
 use lictor_core::recovery::bootstrap::Options;
-use lictor_core::store::Provenance;
+use lictor_core::store::{Provenance, Store};
+use lictor_runtime::identity::Folder;
 use uuid::Uuid;
 
 use super::summary::Counts;
@@ -78,6 +79,13 @@ fn bootstrap(args: Args) -> Result<(), CommandError> {
         (None, _, None) => {}
     }
 
+    let identity = Folder::new(&args.data_dir);
+    let credentials = identity.load().map_err(|error| refused(error.to_string()))?;
+    if let Some(credentials) = &credentials {
+        check_authority(&identity, &credentials.authorities, &store).map_err(refused)?;
+    }
+    let ends_enrollment = credentials.is_none() && store.enrollment().is_some();
+
     lictor_runtime::bootstrap_directory(&args.data_dir, store, checksum, options)
         .map_err(|refusal| refused(refusal.to_string()))?;
     say!("Prepared {directory} with snapshot {checksum:016x} ({summary})");
@@ -87,8 +95,32 @@ fn bootstrap(args: Args) -> Result<(), CommandError> {
     if let (Some(id), Some(origin)) = (unknown_id, &provenance.origin) {
         complain!("Warning: the snapshot has no node with this server's ID {id}. It was saved by {origin}.");
     }
+    if ends_enrollment {
+        complain!(
+            "Warning: the snapshot comes from an enrolled cluster, but this server has no identity. No machine will \
+             be able to enroll or renew. To keep enrollment, use `lictor init -snapshot` with an empty data directory."
+        );
+    }
     say!("Prepare every other server with the same file, and then start the servers.");
     Ok(())
+}
+
+/// Checks that an enrolled server can renew certificates in a cluster that starts with `saved`. `trusted` holds the
+/// certificates of the server's CAs.
+fn check_authority(identity: &Folder, trusted: &[Vec<u8>], saved: &Store) -> Result<(), String> {
+    let keys = identity.ca_keys().map_err(|error| error.to_string())?;
+    // A retired CA's key may still be in the folder, but no machine accepts its certificates.
+    let can_sign = |current: &Vec<u8>| trusted.contains(current) && keys.iter().any(|key| key.certificate == *current);
+    let problem = match saved.enrollment() {
+        Some(table) if can_sign(&table.authorities().current.certificate) => return Ok(()),
+        Some(_) => "the snapshot's CA has been replaced, or this server lacks its key",
+        None => "the snapshot has no CA",
+    };
+    Err(format!(
+        "this server is enrolled, but {problem}, so no machine could renew its certificate. Found the cluster again \
+         with `lictor init -snapshot` and an empty data directory. For a cluster without enrollment, move {} away",
+        identity.path().display()
+    ))
 }
 
 /// Returns the node ID in a data directory, if the snapshot lacks that ID.

@@ -84,7 +84,7 @@ pub struct Application<'a> {
     pub name: &'a str,
     /// The machine's key, on the curve P-256.
     pub key: &'a KeyPair,
-    /// Additional DNS names for the certificate.
+    /// Ignored: a machine cannot choose DNS names.
     pub dns_names: Vec<String>,
     /// Additional IP addresses for the certificate.
     pub addresses: Vec<IpAddr>,
@@ -111,7 +111,7 @@ impl Application<'_> {
                 Claim::Renew(renewal)
             }
         };
-        Ok(CredentialRequest { claim, dns_names: self.dns_names.clone(), addresses: self.addresses.clone() })
+        Ok(CredentialRequest { claim, addresses: self.addresses.clone() })
     }
 
     /// Checks that the credentials fit this machine, so that a faulty answer cannot replace working ones.

@@ -240,7 +240,7 @@ impl Entrance {
             return Err(Rejection::new(RejectionKind::Unavailable, why));
         }
 
-        let reply = match request.check(binding, &self.domain) {
+        let reply = match request.check(binding) {
             Ok(()) => {
                 let completion = timeout(DECISION_TIMEOUT, self.agent.call(call.clone())).await;
                 completion.map_or(Err(Error::NoAnswer), |completion| completion.reply)
@@ -268,7 +268,7 @@ impl Entrance {
             public_key: &grant.public_key,
             datacenter: &self.datacenter,
             domain: &self.domain,
-            dns_names: &request.dns_names,
+            dns_names: &[],
             addresses: &request.addresses,
         };
         let chain = signer.authority.certify(&holder, grant.lifetime)?;

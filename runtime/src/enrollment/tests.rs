@@ -9,6 +9,7 @@ use lictor_core::api::enrollment::{
     self, Authority, Fingerprint, LIFETIME, Report, Role, Rotation, Secret, Step, TokenSpec,
 };
 use lictor_core::api::{Call, Reply, Response};
+use lictor_core::auto_encrypt::MAX_NAMES;
 use lictor_core::config::Config;
 use lictor_core::enrollment::limits::{MAX_EXCHANGES_PER_SOURCE, MAX_REQUEST_BYTES};
 use lictor_core::enrollment::{CaKey, Claim, Greeting, Hello, Issuance, JoinToken, RejectionKind};
@@ -284,19 +285,16 @@ async fn machines_enroll_and_renew_and_only_servers_get_ca_keys() {
 async fn client_cannot_obtain_a_servers_certificate() {
     let cluster = Cluster::start().await;
     let machine = Machine::new("c1", cluster.token(Role::Client).await);
-    let naming = |name: &str| vec![name.to_owned()];
 
     assert_refused(machine.send(machine.enrollment(Role::Server)).await, "not permitted to be a server");
-    let application = Application { dns_names: naming("server.dc1.consul"), ..machine.enrollment(Role::Client) };
-    assert_refused(machine.send(application).await, "reserved for servers");
+    let addresses = vec![[127, 0, 0, 2].into(); MAX_NAMES + 1];
+    assert_refused(machine.send(Application { addresses, ..machine.enrollment(Role::Client) }).await, "at most 64");
     assert_refused(machine.send(Application { name: "S1", ..machine.enrollment(Role::Client) }).await, "belongs to a");
 
     // The refusals have cost no use.
     machine.send(machine.enrollment(Role::Client)).await.unwrap();
 
     assert_refused(machine.send(machine.renewal(Role::Server)).await, "not permitted to be a server");
-    let application = Application { dns_names: naming("*.dc1.consul"), ..machine.renewal(Role::Client) };
-    assert_refused(machine.send(application).await, "wildcard");
     let error = machine.send(Application { name: "s1", ..machine.renewal(Role::Server) }).await.unwrap_err();
     assert!(error.is_unknown_machine(), "{error}");
     cluster.stop().await;
@@ -432,7 +430,8 @@ async fn size_time_and_connections_are_limited() {
     }
     assert_eq!(replies, [Greeting::Busy as u8], "one connection is turned away, and the others time out");
 
-    let oversized = Application { dns_names: vec!["a".repeat(MAX_REQUEST_BYTES)], ..machine.enrollment(Role::Client) };
+    let name = "a".repeat(MAX_REQUEST_BYTES);
+    let oversized = Application { name: &name, ..machine.enrollment(Role::Client) };
     let error = machine.send(oversized).await.unwrap_err();
     assert!(error.to_string().contains("failed before the answer"), "{error}");
     assert_eq!(cluster.records(), []);

@@ -54,7 +54,7 @@ pub struct Holder<'a> {
     pub datacenter: &'a str,
     /// The cluster's DNS domain.
     pub domain: &'a str,
-    /// Additional DNS names.
+    /// Ignored: a machine cannot choose DNS names.
     pub dns_names: &'a [String],
     /// Additional IP addresses.
     pub addresses: &'a [IpAddr],
@@ -111,10 +111,10 @@ impl ClusterAuthority {
     ///
     /// # Errors
     ///
-    /// Fails if an additional name is not allowed, or if the CA's name constraints forbid a name.
+    /// Fails if there are too many addresses, or if the CA's name constraints forbid a name.
     pub fn certify(&self, holder: &Holder<'_>, lifetime: Duration) -> Result<Vec<Vec<u8>>, String> {
-        let Holder { name, role, public_key, datacenter, domain, dns_names, addresses } = *holder;
-        let names = certificate_names(role, datacenter, domain, dns_names, addresses)?;
+        let Holder { name, role, public_key, datacenter, domain, addresses, .. } = *holder;
+        let names = certificate_names(role, datacenter, domain, addresses)?;
         let now = now()?;
         // The spaces prevent other programs from interpreting the common name as a host name.
         let subject = named(&format!("Lictor {role} {name}"));

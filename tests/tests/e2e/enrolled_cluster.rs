@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use flate2::read::GzDecoder;
 use lictor_tests::agent::Signal;
 use lictor_tests::client::Client;
-use lictor_tests::enrolled::{Machine, Node, Site, files_below};
+use lictor_tests::enrolled::{Machine, Node, Outcome, Site, files_below};
 use lictor_tests::load::Load;
 use lictor_tests::{require_program, until};
 use serde_json::{Value, json};
@@ -289,4 +289,35 @@ fn cluster_is_secured_and_outlives_its_first_server_and_ca_without_a_failed_writ
     }
     inspector.visit_cluster(&c3);
     inspector.assert_nothing_leaked();
+}
+
+#[test]
+fn enrolled_server_bootstraps_only_from_a_snapshot_whose_ca_it_can_sign_with() {
+    let site = Site::new();
+    let server = site.found("s1");
+    server.run(&["snapshot", "save", "old.snap"]).success();
+    server.run(&["tls", "rotate-ca"]).success();
+    server.run(&["snapshot", "save", "new.snap"]).success();
+    let Node { agent, machine, .. } = server;
+    agent.end(Signal::TERM);
+
+    let bootstrap = |directory: &str, file: &str| {
+        Outcome::from_command(&mut machine.command(&["snapshot", "bootstrap", "-data-dir", directory, file]), "")
+    };
+    let rebuilt = machine.root.join("rebuilt");
+    fs::create_dir(&rebuilt).unwrap();
+    fs::rename(machine.data_dir().join("identity"), rebuilt.join("identity")).unwrap();
+    let before = files_below(&rebuilt);
+    let refusal = bootstrap("rebuilt", "old.snap").failure();
+    assert!(refusal.contains("lictor init -snapshot"), "{refusal}");
+    assert_eq!(files_below(&rebuilt), before);
+    bootstrap("rebuilt", "new.snap").success();
+
+    for key in before.iter().filter(|file| file.to_string_lossy().ends_with("-key.pem")) {
+        fs::remove_file(key).unwrap();
+    }
+    assert!(bootstrap("rebuilt", "new.snap").failure().contains("lacks its key"));
+
+    let plain = bootstrap("plain", "old.snap");
+    assert!(plain.is_success && plain.stderr.contains("this server has no identity"), "{plain:?}");
 }

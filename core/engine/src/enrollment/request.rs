@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::Call;
 use crate::api::enrollment::{Enrollment, Refusal, Renewal, Request, Role};
-use crate::auto_encrypt::Names;
+use crate::auto_encrypt::{MAX_NAMES, Names};
 
 /// The part of a request that the cluster verifies. No other request can pass through the entrance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +23,6 @@ pub enum Claim {
 pub struct CredentialRequest {
     /// The machine's identity and its proof.
     pub claim: Claim,
-    /// Additional DNS names for the certificate.
-    pub dns_names: Vec<String>,
     /// Additional IP addresses for the certificate.
     pub addresses: Vec<IpAddr>,
 }
@@ -50,17 +48,17 @@ impl CredentialRequest {
         }
     }
 
-    /// Checks what the cluster cannot: the connection and the additional names. `binding` is the exporter value of the
-    /// connection on which the request has arrived.
+    /// Checks what the cluster cannot: the connection and the number of addresses. `binding` is the exporter value of
+    /// the connection on which the request has arrived.
     ///
     /// # Errors
-    /// Fails if the proof was made for another connection, or if a name is not allowed.
-    pub fn check(&self, binding: &[u8; 32], domain: &str) -> Result<(), Refusal> {
+    /// Fails if the proof was made for another connection, or if there are too many addresses.
+    pub fn check(&self, binding: &[u8; 32]) -> Result<(), Refusal> {
         let (Claim::Enroll(Enrollment { proof, .. }) | Claim::Renew(Renewal { proof, .. })) = &self.claim;
         if proof.binding != *binding {
             return Err(Refusal::BadProof);
         }
-        additional_names(&self.dns_names, &self.addresses, domain).map(drop).map_err(Refusal::Invalid)
+        check_addresses(&self.addresses).map_err(Refusal::Invalid)
     }
 
     /// Returns the call that asks the cluster. Submit it only if [`check`](Self::check) succeeds.
@@ -83,20 +81,18 @@ pub fn server_name(datacenter: &str, domain: &str) -> String {
 /// the machine's record.
 ///
 /// # Errors
-/// Fails if an additional name is not allowed. The rules are those of [`Names::new`].
-pub fn certificate_names(
-    role: Role,
-    datacenter: &str,
-    domain: &str,
-    dns_names: &[String],
-    addresses: &[IpAddr],
-) -> Result<Names, String> {
-    let names = additional_names(dns_names, addresses, domain)?;
+/// Fails if there are too many addresses.
+pub fn certificate_names(role: Role, datacenter: &str, domain: &str, addresses: &[IpAddr]) -> Result<Names, String> {
+    check_addresses(addresses)?;
+    let names = Names { dns: Vec::new(), ips: addresses.to_vec() };
     Ok(names.with_defaults(&format!("{role}.{datacenter}.{domain}")))
 }
 
-fn additional_names(dns_names: &[String], addresses: &[IpAddr], domain: &str) -> Result<Names, String> {
-    Names::new(dns_names, addresses, domain).map_err(|why| why.replace("auto_encrypt.", "the request's "))
+fn check_addresses(addresses: &[IpAddr]) -> Result<(), String> {
+    if addresses.len() > MAX_NAMES {
+        return Err(format!("a certificate may have at most {MAX_NAMES} additional addresses: configure fewer"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -105,21 +101,16 @@ mod tests {
 
     #[test]
     fn only_the_role_adds_the_server_name() {
-        let names = |role, wanted: &str| certificate_names(role, "dc1", "Consul.", &[wanted.to_owned()], &[]);
-        assert_eq!(names(Role::Client, "a").unwrap().dns, ["a", "client.dc1.consul", "localhost"]);
-        assert_eq!(names(Role::Server, "a").unwrap().dns, ["a", "localhost", "server.dc1.consul"]);
+        let names = |role| certificate_names(role, "dc1", "Consul.", &[]).unwrap().dns;
+        assert_eq!(names(Role::Client), ["client.dc1.consul", "localhost"]);
+        assert_eq!(names(Role::Server), ["localhost", "server.dc1.consul"]);
         assert_eq!(server_name("dc1", "Consul."), "server.dc1.consul");
-        for role in [Role::Client, Role::Server] {
-            for wanted in ["server.dc1.consul", "Server.dc2.consul.", "*.dc1.consul"] {
-                assert!(names(role, wanted).is_err(), "{role} {wanted}");
-            }
-        }
     }
 
     #[test]
     fn truncated_requests_are_malformed() {
         let claim = Claim::Enroll(Enrollment::default());
-        let request = CredentialRequest { claim, dns_names: vec!["a".to_owned()], addresses: Vec::new() };
+        let request = CredentialRequest { claim, addresses: vec![IpAddr::from([127, 0, 0, 2])] };
         let bytes = request.encode();
         assert_eq!(CredentialRequest::decode(&bytes), Some(request));
         assert!((0..bytes.len()).all(|length| CredentialRequest::decode(&bytes[..length]).is_none()));

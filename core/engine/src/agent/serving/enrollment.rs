@@ -174,7 +174,8 @@ impl Agent {
     pub(super) fn prune_machine(&mut self, ticket: Ticket, served: Served) -> Served {
         if let Some(open) = self.calls.get(ticket)
             && let api::Request::Agent(agent::Request::ForceLeave { node, prune: true }) = &open.call.request
-            && self.membership.has_seen_enrollment()
+            // A client agent may not have seen a server's tag, which is optional.
+            && (self.cx.config.enrolled_key.is_some() || self.membership.has_seen_enrollment())
             && let Served::Now(reply) = served
         {
             let token = Some(caller_token(&self.cx.config, &open.call).to_owned());

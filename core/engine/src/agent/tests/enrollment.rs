@@ -416,6 +416,16 @@ fn pruning_deletes_a_machine_that_gossip_does_not_know() {
 }
 
 #[test]
+fn enrolled_client_agent_asks_the_servers_to_prune_although_it_has_seen_no_tag() {
+    let prune = |enrolled_key| {
+        let mut client = Driver::new(Config { server: false, enrolled_key, ..config(0) });
+        client.call_as("", agent::Request::ForceLeave { node: "c1".to_owned(), prune: true }).unwrap_err()
+    };
+    assert!(prune(None).to_string().contains("No node found"));
+    assert_eq!(prune(Some(public_key(2))), Error::NoServers);
+}
+
+#[test]
 fn live_member_without_a_record_enrolls_again_only_with_its_advertised_key() {
     let mut server = founded(1);
     assert_eq!(server.call_as(MANAGEMENT, Request::DeleteMachine { name: "n1".to_owned() }), Ok(Response::Done(true)));
