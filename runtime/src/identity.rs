@@ -6,6 +6,7 @@
 //! | `credentials.json` | the [`Credentials`], which each renewal replaces |
 //! | `ca.pem` | the trusted CAs, for other programs |
 //! | `ca-ID.pem`, `ca-ID-key.pem` | on a server, the certificate and the key of each CA |
+//! | `former/` | the certificates and keys of the CAs that an enrollment has replaced, which nothing reads |
 
 mod credentials;
 mod folder;
@@ -35,7 +36,7 @@ pub(crate) enum LastRenewal {
     Granted,
     /// No leader has answered, or the answer could not be stored.
     Unconfirmed,
-    /// The cluster does not know the machine.
+    /// The cluster does not know the machine, or its servers present another CA.
     Refused,
 }
 

@@ -7,5 +7,5 @@ mod round;
 mod storage;
 mod task;
 
-pub use enroll::{Applicant, EnrollError, enroll, refusal};
+pub use enroll::{Applicant, EnrollError, Refusal, enroll, has_log, refusal};
 pub use task::{JoinTokenSource, Renewer};

@@ -58,6 +58,8 @@ pub struct Symptoms {
     pub lacks_ca_key: bool,
     /// Whether gossip shows [too few servers](Reach::is_cut_off).
     pub is_cut_off: bool,
+    /// Whether this is a server that trusts several authorities, so that a rotation depends on its report.
+    pub is_rotating: bool,
 }
 
 /// The result of asking the servers once.
@@ -78,6 +80,81 @@ pub enum Outcome {
     Failed,
     /// The cluster does not know the machine, which must enroll again.
     Refused,
+}
+
+/// A sign that a machine must enroll again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    /// The leader has answered, through a verified server, that it does not know the machine.
+    UnknownMachine,
+    /// A known server address presents another CA, and no other server a trusted one. Nothing authenticates this: the
+    /// servers may only be down, and the address may have been reused.
+    OtherCa,
+    /// The known servers are silent, and only an address in the join token presents another CA.
+    OtherCaElsewhere,
+}
+
+impl Evidence {
+    /// Returns whether the cluster itself has refused the machine. Only then does a server sign no
+    /// [stopgap](Held::needs_stopgap).
+    #[must_use]
+    pub const fn is_authenticated(self) -> bool {
+        matches!(self, Self::UnknownMachine)
+    }
+
+    /// Returns the outcome for the schedule. Unauthenticated evidence does not delay further attempts.
+    #[must_use]
+    pub const fn outcome(self) -> Outcome {
+        if self.is_authenticated() { Outcome::Refused } else { Outcome::Failed }
+    }
+}
+
+/// The facts that decide whether an agent may replace its identity without an operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reenrollment {
+    /// The reason to replace the identity.
+    pub evidence: Evidence,
+    /// Whether the join token pins one of the machine's authorities, and so belongs to the same cluster.
+    pub trusts_pin: bool,
+    /// Whether the machine is a server with a raft log.
+    pub has_log: bool,
+    /// The certificate's remaining validity.
+    pub time_left: Duration,
+}
+
+impl Reenrollment {
+    /// Checks that the agent may use its join token.
+    ///
+    /// # Errors
+    /// Fails if the join token may take a raft log or a working identity to another cluster.
+    pub const fn check(self) -> Result<(), Objection> {
+        if self.trusts_pin {
+            Ok(())
+        } else if self.has_log {
+            Err(Objection::HasLog)
+        } else if matches!(self.evidence, Evidence::OtherCaElsewhere) && !self.time_left.is_zero() {
+            Err(Objection::MayBeOutage)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The reason why an agent does not use a join token that pins an unknown CA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Objection {
+    /// Servers that keep a former cluster's log could form a second quorum.
+    #[error(
+        "the join token pins a CA that this server does not trust, and the server has a raft log. To join the token's \
+         cluster, stop the agent and run `lictor enroll`, which sets the log aside. Otherwise remove the join token"
+    )]
+    HasLog,
+    /// An outage and a leftover join token must not move a machine to another cluster.
+    #[error(
+        "the join token pins a CA that this agent does not trust, and the agent's own servers may only be down. To \
+         join the token's cluster, stop the agent and run `lictor enroll`. Otherwise remove the join token"
+    )]
+    MayBeOutage,
 }
 
 /// The time of an enrolled agent's next renewal.
@@ -131,6 +208,11 @@ impl Schedule {
             self.early = 0;
             self.due = self.due.min(now + spread(symptoms.members, rng));
             self.is_advanced = true;
+        }
+
+        // A delayed report without the new CA's key can overwrite a complete one, and the server cannot notice that.
+        if symptoms.is_rotating {
+            self.due = self.due.min(now + LONGEST_PAUSE);
         }
 
         let is_behind = symptoms.generation > self.held;
@@ -401,6 +483,36 @@ mod tests {
             }
             assert!((60..130).contains(&renewals), "{renewals} renewals for {symptoms:?}");
         }
+    }
+
+    #[test]
+    fn server_repeats_its_report_every_minute_of_a_rotation() {
+        let (mut schedule, mut rng) = renewed();
+        let mut renewals = 0;
+        for second in 0..7200 {
+            let now = Instant::ZERO + SECOND * second;
+            schedule.observe(now, &Symptoms { is_rotating: second < 3600, ..Symptoms::default() }, &mut rng);
+            if schedule.due() <= now {
+                schedule.finish(now, confirmed(1, false), &mut rng);
+                renewals += 1;
+            }
+        }
+        assert!((55..=60).contains(&renewals), "{renewals} renewals");
+    }
+
+    #[test]
+    fn unknown_pin_moves_neither_a_log_nor_a_working_identity() {
+        use Evidence::{OtherCa, OtherCaElsewhere, UnknownMachine};
+        let client = |evidence| Reenrollment { evidence, trusts_pin: false, has_log: false, time_left: LIFETIME };
+        for evidence in [UnknownMachine, OtherCa, OtherCaElsewhere] {
+            let expired = Reenrollment { time_left: Duration::ZERO, ..client(evidence) };
+            assert_eq!(expired.check(), Ok(()));
+            assert_eq!(Reenrollment { has_log: true, ..expired }.check(), Err(Objection::HasLog));
+            assert_eq!(Reenrollment { has_log: true, trusts_pin: true, ..client(evidence) }.check(), Ok(()));
+        }
+        assert_eq!(client(UnknownMachine).check(), Ok(()));
+        assert_eq!(client(OtherCa).check(), Ok(()));
+        assert_eq!(client(OtherCaElsewhere).check(), Err(Objection::MayBeOutage));
     }
 
     #[test]

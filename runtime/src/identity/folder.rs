@@ -24,6 +24,9 @@ const FOLDER: &str = "identity";
 const KEY: &str = "key.pem";
 const CREDENTIALS: &str = "credentials.json";
 
+/// The subfolder for the keys of the CAs that an enrollment has replaced.
+const FORMER: &str = "former";
+
 /// The suffix of a file with a CA's key.
 const CA_KEY: &str = "-key.pem";
 
@@ -177,6 +180,12 @@ impl Folder {
         let (certificate_file, key_file) = self.ca_key_files(certificate);
         delete(&key_file)?;
         delete(&certificate_file)
+    }
+
+    /// Durably moves a CA's key and certificate to the subfolder `former`.
+    pub(crate) fn set_ca_key_aside(&self, ca: &CaKey) -> Result<(), Error> {
+        Self(self.0.join(FORMER)).save_ca_key(ca)?;
+        self.delete_ca_key(&ca.certificate)
     }
 
     fn write(&self, path: &Path, text: &str, mode: u32) -> Result<(), Error> {

@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use lictor_core::enrollment::{Issuance, JoinToken};
-use lictor_core::renewal::{CLUSTER_FILE, keyring_files};
+use lictor_core::recovery::bootstrap;
+use lictor_core::renewal::{CLUSTER_FILE, Evidence, Objection, Reenrollment, keyring_files};
+use lictor_core::wal;
 
 use super::round::Round;
 use super::storage::{self, on_disk, role};
@@ -46,7 +48,8 @@ impl From<String> for EnrollError {
 /// lock of the data directory.
 ///
 /// The key is stored first, so that a repeat after a crash or a lost answer costs no use of the join token. New
-/// credentials replace the keyrings and a client agent's binding to its cluster. All other data stays.
+/// credentials replace the keyrings and a client agent's binding to its cluster. The keys of other CAs are
+/// moved aside. All other data stays.
 ///
 /// # Errors
 /// Fails if no server grants the request, or if a file cannot be written. A new key is removed again, unless the cluster
@@ -74,8 +77,8 @@ pub async fn enroll(folder: &Folder, token: &JoinToken, applicant: &Applicant<'_
     let credentials = storage::credentials(&issuance)?;
     let Issuance { ca_keys, .. } = issuance;
     let stored = on_disk(folder, move |folder| {
-        let former: Vec<Vec<u8>> = folder.ca_keys()?.into_iter().map(|ca| ca.certificate).collect();
-        storage::store_ca_keys(folder, &credentials, &ca_keys, &former)?;
+        storage::set_other_ca_keys_aside(folder, &credentials.authorities)?;
+        storage::store_ca_keys(folder, &credentials, &ca_keys, &[])?;
         let listing = listing(folder.data_dir()).map_err(|error| Error::Incomplete(error.to_string()))?;
         // After a crash, the old credentials are still refused, so these deletions are repeated.
         for name in keyring_files(listing.is_shared()).iter().chain(&[CLUSTER_FILE]) {
@@ -86,20 +89,52 @@ pub async fn enroll(folder: &Folder, token: &JoinToken, applicant: &Applicant<'_
     Ok(stored.await?)
 }
 
+/// The reason why an identity seems to need replacing.
+#[derive(Clone, Debug)]
+pub struct Refusal {
+    /// The servers' answers.
+    pub why: String,
+    /// The reason why the agent must nevertheless not use its join token.
+    pub objection: Option<Objection>,
+}
+
+/// Returns whether a data directory has a raft log, or the state from which a server begins one.
+#[must_use]
+pub fn has_log(data_dir: &Path) -> bool {
+    let has_segments = fs::read_dir(data_dir.join(wal::DIRECTORY)).is_ok_and(|mut entries| entries.next().is_some());
+    has_segments || data_dir.join(bootstrap::FILE).exists()
+}
+
+/// Checks that an agent may replace its `credentials` by itself.
+pub(super) fn check_reenrollment(
+    credentials: &Credentials,
+    token: &JoinToken,
+    evidence: Evidence,
+    has_log: bool,
+) -> Result<(), Objection> {
+    let trusts_pin = storage::fingerprints(credentials).contains(&token.pin);
+    Reenrollment { evidence, trusts_pin, has_log, time_left: credentials.time_left() }.check()
+}
+
 /// Asks whether the cluster still knows a machine whose agent is not running. Returns the reason if it does not. Also
 /// asks the join token's servers, because the stored ones may be gone.
-pub async fn refusal(identity: &Identity, token: &JoinToken) -> Option<String> {
+pub async fn refusal(identity: &Identity, token: &JoinToken) -> Option<Refusal> {
     let credentials = identity.credentials();
     let keys = on_disk(identity.folder(), Folder::ca_keys).await.ok()?;
+    let has_log = on_disk(identity.folder(), |folder| Ok(has_log(folder.data_dir()))).await.ok()?;
+    let others: Vec<String> = credentials.servers.iter().map(ToString::to_string).collect();
     let round = Round {
         identity,
         report: storage::report(&credentials, &keys),
-        others: token.servers.iter().cloned().chain(credentials.servers.iter().map(ToString::to_string)).collect(),
+        suggested: token.servers.iter().filter(|server| !others.contains(server)).cloned().collect(),
+        others,
         own: Vec::new(),
         source: None,
         addresses: &[],
     };
-    round.ask().await.err().filter(|failure| failure.is_refusal).map(|failure| failure.why)
+    let failure = round.ask().await.err()?;
+    let objection = check_reenrollment(&credentials, token, failure.evidence?, has_log).err();
+    Some(Refusal { why: failure.why, objection })
 }
 
 pub(super) fn application<'a>(

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use lictor_core::api::enrollment::{Fingerprint, Report};
 use lictor_core::enrollment::Issuance;
+use lictor_core::renewal::Evidence;
 
 use super::storage::{fingerprints, role};
 use crate::enrollment::{Application, Purpose, Target, exchange};
@@ -14,6 +15,8 @@ use crate::identity::Identity;
 pub(super) struct Round<'a> {
     pub(super) identity: &'a Identity,
     pub(super) report: Report,
+    /// The addresses that only a join token names, which may be another cluster's. They come first.
+    pub(super) suggested: Vec<String>,
     /// The addresses of other servers, in the order in which to ask them.
     pub(super) others: Vec<String>,
     /// The addresses of this server. It comes last, because it cannot give itself a missing key.
@@ -34,14 +37,14 @@ pub(super) struct Answer {
 
 /// The reason why a round has brought nothing.
 pub(super) struct Failure {
-    /// Whether the machine must enroll again.
-    pub(super) is_refusal: bool,
+    /// The sign that the machine must enroll again, if there is one.
+    pub(super) evidence: Option<Evidence>,
     pub(super) why: String,
 }
 
 impl From<String> for Failure {
     fn from(why: String) -> Self {
-        Self { is_refusal: false, why }
+        Self { evidence: None, why }
     }
 }
 
@@ -58,9 +61,9 @@ impl Round<'_> {
         };
         let mut best: Option<Answer> = None;
         let mut reasons: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-        let mut has_met_other_ca = false;
+        let mut other_ca = None;
         let mut has_met_own_ca = false;
-        for server in self.others.iter().chain(&self.own) {
+        for server in self.suggested.iter().chain(&self.others).chain(&self.own) {
             let is_own = self.own.contains(server);
             let target = Target {
                 datacenter: credentials.datacenter.clone(),
@@ -79,14 +82,18 @@ impl Round<'_> {
                     }
                 }
                 // A server that has missed a rotation still finds itself in its own outdated store.
-                Ok(_) if best.is_some() || (is_own && has_met_other_ca && !has_met_own_ca) => break,
+                Ok(_) if best.is_some() || (is_own && other_ca.is_some() && !has_met_own_ca) => break,
                 // Each further server would wait for the leader too.
                 Ok(issuance) => return Ok(Answer { issuance, server: server.clone(), is_own }),
                 Err(error) if error.is_unknown_machine() => {
-                    return Err(Failure { is_refusal: true, why: error.to_string() });
+                    return Err(Failure { evidence: Some(Evidence::UnknownMachine), why: error.to_string() });
                 }
                 Err(error) => {
-                    has_met_other_ca |= error.is_other_cluster();
+                    if error.is_other_cluster() {
+                        // Known addresses come later, so their evidence prevails.
+                        let is_known = !self.suggested.contains(server);
+                        other_ca = Some(if is_known { Evidence::OtherCa } else { Evidence::OtherCaElsewhere });
+                    }
                     has_met_own_ca |= !is_own && error.has_verified_server();
                     let text = error.to_string();
                     let reason = text.strip_prefix(&format!("{server}: ")).unwrap_or(&text);
@@ -100,7 +107,7 @@ impl Round<'_> {
         };
         let reasons: Vec<String> = reasons.into_iter().map(describe).collect();
         let why = if reasons.is_empty() { "no server is known: set retry_join".to_owned() } else { reasons.join("; ") };
-        best.ok_or(Failure { is_refusal: has_met_other_ca && !has_met_own_ca, why })
+        best.ok_or(Failure { evidence: other_ca.filter(|_| !has_met_own_ca), why })
     }
 
     fn has_all_keys(&self, issuance: &Issuance) -> bool {

@@ -67,6 +67,12 @@ pub(super) fn store_ca_keys(
     keys.iter().filter(|ca| is_trusted(ca)).try_for_each(|ca| folder.save_ca_key(ca))
 }
 
+/// Moves the keys of all CAs but `trusted` aside. After an enrollment, such a key may be another cluster's last copy.
+pub(super) fn set_other_ca_keys_aside(folder: &Folder, trusted: &[Vec<u8>]) -> Result<(), Error> {
+    let keys = folder.ca_keys()?;
+    keys.iter().filter(|ca| !trusted.contains(&ca.certificate)).try_for_each(|ca| folder.set_ca_key_aside(ca))
+}
+
 /// Describes stored credentials and the keys in their folder.
 pub(super) fn report(credentials: &Credentials, keys: &[CaKey]) -> Report {
     let trusted = fingerprints(credentials);

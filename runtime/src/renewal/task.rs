@@ -10,11 +10,11 @@ use lictor_core::api::enrollment::{self, PROVISIONAL_LIFETIME, Report, Role};
 use lictor_core::api::{Call, Error, Response, agent};
 use lictor_core::duration;
 use lictor_core::enrollment::JoinToken;
-use lictor_core::renewal::{self, Adoption, CLUSTER_FILE, Held, Offer, Outcome, Reach, Schedule, Symptoms};
+use lictor_core::renewal::{self, Adoption, CLUSTER_FILE, Evidence, Held, Offer, Outcome, Reach, Schedule, Symptoms};
 use lictor_core::rng::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::enroll::{Applicant, application};
+use super::enroll::{Applicant, application, check_reenrollment};
 use super::round::{Answer, Failure, Round};
 use super::storage::{self, on_disk};
 use crate::enrollment::{Target, exchange};
@@ -73,6 +73,8 @@ struct Progress {
     stored: Arc<Credentials>,
     /// Whether this server lacked the key of a CA after the last renewal.
     lacks_ca_key: bool,
+    /// The sign from the last renewal that the machine must enroll again.
+    evidence: Option<Evidence>,
     /// The earliest time for the next warning, or `None` while renewals succeed.
     next_warning: Option<Instant>,
 }
@@ -84,7 +86,7 @@ impl Renewer {
         let stored = self.identity.credentials();
         let schedule = Schedule::new(clock.now(), stored.generation);
         let rng = Rng::seeded(random_seed());
-        let mut progress = Progress { schedule, rng, stored, lacks_ca_key: false, next_warning: None };
+        let mut progress = Progress { schedule, rng, stored, lacks_ca_key: false, evidence: None, next_warning: None };
         let mut next_token_check = Instant::now() + TOKEN_PERIOD;
         let mut lacks_token = false;
         loop {
@@ -111,7 +113,9 @@ impl Renewer {
 
     async fn symptoms(&self) -> Symptoms {
         let held = self.held();
+        let credentials = self.identity.credentials();
         let mut symptoms = Symptoms {
+            is_rotating: credentials.is_server && credentials.authorities.len() > 1,
             is_overdue: renewal::is_overdue(held.time_left),
             is_refused: held.is_refused,
             is_cut_off: self.reach().is_cut_off(),
@@ -162,15 +166,14 @@ impl Renewer {
         let result = if let Ok(result) = timeout(STOPGAP_AFTER, &mut asking).await {
             result
         } else {
-            self.sign_stopgap().await;
+            self.sign_stopgap(progress.evidence).await;
             asking.await
         };
         let answer = match result {
             Ok(answer) => answer,
-            Err(failure) if failure.is_refusal => self.enroll_again(failure).await?,
             Err(failure) => {
-                self.sign_stopgap().await;
-                return Err(failure);
+                self.sign_stopgap(failure.evidence).await;
+                self.enroll_again(failure).await?
             }
         };
 
@@ -215,6 +218,7 @@ impl Renewer {
         Round {
             identity: &self.identity,
             report,
+            suggested: Vec::new(),
             others: known.addresses(config, rng),
             own: own.iter().map(ToString::to_string).collect(),
             source: Some(self.listening),
@@ -222,15 +226,18 @@ impl Renewer {
         }
     }
 
-    /// Enrolls a refused agent with its join token, if it has one.
+    /// Enrolls the agent with its join token. Returns the failure if it is no refusal, or if there is no join token.
     async fn enroll_again(&self, refusal: Failure) -> Result<Answer, Failure> {
-        let Some(source) = self.join_token.clone() else { return Err(refusal) };
+        let (Some(evidence), Some(source)) = (refusal.evidence, self.join_token.clone()) else { return Err(refusal) };
         let failed = |why: String| Failure {
-            is_refusal: true,
+            evidence: Some(evidence),
             why: format!("{}. Enrolling with the join token has failed: {why}", refusal.why),
         };
         let token = on_disk(self.identity.folder(), move |_| Ok(source())).await?.map_err(failed)?;
         let credentials = self.identity.credentials();
+        // A running server may receive log entries at any moment.
+        let has_log = credentials.is_server;
+        check_reenrollment(&credentials, &token, evidence, has_log).map_err(|why| failed(why.to_string()))?;
         if token.datacenter != credentials.datacenter || token.domain != credentials.domain {
             return Err(failed("the join token is for another datacenter or domain: restart the agent".to_owned()));
         }
@@ -240,7 +247,12 @@ impl Renewer {
         let target = Target { source: Some(self.listening), ..Target::from_join_token(&token) };
         let issuance = exchange(&target, &application(self.identity.key(), &token, &applicant)).await;
         let issuance = issuance.map_err(|error| failed(error.to_string()))?;
-        on_disk(self.identity.folder(), |folder| delete(&folder.data_dir().join(CLUSTER_FILE))).await?;
+        let trusted = issuance.authorities.clone();
+        let clearing = on_disk(self.identity.folder(), move |folder| {
+            storage::set_other_ca_keys_aside(folder, &trusted)?;
+            delete(&folder.data_dir().join(CLUSTER_FILE))
+        });
+        clearing.await?;
         tracing::info!("enrollment: enrolled again with the join token, because {}", refusal.why);
         let server = issuance.servers.first().map_or_default(ToString::to_string);
         Ok(Answer { issuance, server, is_own: false })
@@ -286,9 +298,9 @@ impl Renewer {
     }
 
     /// Lets a server sign a short-lived certificate for itself if it [needs one](Held::needs_stopgap).
-    async fn sign_stopgap(&self) {
+    async fn sign_stopgap(&self, evidence: Option<Evidence>) {
         let credentials = self.identity.credentials();
-        if !credentials.is_server || self.identity.must_enroll() || !self.held().needs_stopgap() {
+        if !credentials.is_server || evidence.is_some_and(Evidence::is_authenticated) || !self.held().needs_stopgap() {
             return;
         }
         let signing = async {
@@ -319,6 +331,7 @@ impl Renewer {
 
     /// Publishes the result of a renewal for `lictor status`, and logs a lasting failure.
     fn conclude(&self, result: Result<Outcome, Failure>, progress: &mut Progress) -> Outcome {
+        progress.evidence = result.as_ref().err().and_then(|failure| failure.evidence);
         let (outcome, last, why) = match result {
             Ok(Outcome::Provisional) => {
                 (Outcome::Provisional, LastRenewal::Unconfirmed, "no leader answers".to_owned())
@@ -328,7 +341,7 @@ impl Renewer {
                 progress.next_warning = None;
                 return outcome;
             }
-            Err(Failure { is_refusal: true, why }) => (Outcome::Refused, LastRenewal::Refused, why),
+            Err(Failure { evidence: Some(evidence), why }) => (evidence.outcome(), LastRenewal::Refused, why),
             Err(Failure { why, .. }) => (Outcome::Failed, LastRenewal::Unconfirmed, why),
         };
         let before = std::mem::replace(&mut *self.identity.last_renewal(), last);
@@ -342,9 +355,12 @@ impl Renewer {
         }
         *next_warning = now + WARNING_INTERVAL;
         if last == LastRenewal::Refused {
+            let condition = if outcome == Outcome::Refused { "" } else { ", unless its servers are only down" };
+            let alternative =
+                if progress.stored.is_server { "" } else { ", or restart it with one in LICTOR_JOIN_TOKEN" };
             tracing::error!(
-                "enrollment: this agent must enroll again: stop it and run `lictor enroll` with a new join token, or \
-                 restart it with one in LICTOR_JOIN_TOKEN. The renewal was refused: {why}"
+                "enrollment: this agent must enroll again{condition}: stop it and run `lictor enroll` with a new join \
+                 token{alternative}. The renewal was refused: {why}"
             );
         } else {
             tracing::warn!("enrollment: cannot renew the credentials, and will retry: {why}");

@@ -174,6 +174,115 @@ fn forgotten_agent_says_so_and_enrolls_again_with_its_services() {
     });
 }
 
+fn authorities(machine: &Machine) -> Vec<Vec<u8>> {
+    Folder::new(&machine.data_dir()).load().unwrap().unwrap().authorities
+}
+
+/// Makes a stopped machine remember the address of `server` as one of its own servers.
+fn remember(machine: &Machine, server: &Node) {
+    let folder = Folder::new(&machine.data_dir());
+    let mut credentials = folder.load().unwrap().unwrap();
+    credentials.servers.push((server.machine.ip, 8300).into());
+    folder.save(&credentials).unwrap();
+}
+
+#[test]
+fn foreign_join_token_moves_no_server_with_a_log() {
+    let site = Site::new();
+    let [s1, other] = ["s1", "other"].map(|name| site.found(name));
+    let join_token = other.join_token(&["-server"]);
+    let token = s1.token.clone();
+    let s1 = kill(s1);
+    let before = authorities(&s1);
+
+    let node = s1.start_by(bare_agent(&s1, &join_token), &token);
+    node.agent.wait_for_output("run `lictor enroll`, which sets the log aside");
+    wait_for_write(&node);
+    drop(node);
+    assert_eq!(authorities(&s1), before);
+    assert_eq!(Folder::new(&s1.data_dir()).ca_keys().unwrap()[0].certificate, before[0]);
+
+    fs::remove_dir_all(s1.data_dir().join("identity")).unwrap();
+    let mut refused = Process::run(bare_agent(&s1, &join_token));
+    refused.wait_for_output("has a raft log, but no identity");
+    assert!(!refused.wait().success());
+}
+
+#[test]
+fn foreign_join_token_moves_a_server_without_a_log_which_keeps_its_ca_key() {
+    let site = Site::new();
+    let [s1, other] = ["s1", "other"].map(|name| site.found(name));
+    let s2 = site.machine("s2");
+    s2.enroll(&s1.join_token(&["-server"]), &[]).success();
+    let (_, key_file) = Folder::new(&s2.data_dir()).ca_key_files(&authorities(&s2)[0]);
+    let key = fs::read(&key_file).unwrap();
+    drop(s1);
+    remember(&s2, &other);
+
+    let _node = s2.start_by(bare_agent(&s2, &other.join_token(&["-server"])), &other.token);
+    assert_eq!(authorities(&s2), authorities(&other.machine));
+    assert!(!key_file.exists());
+    assert_eq!(fs::read(s2.data_dir().join("identity/former").join(key_file.file_name().unwrap())).unwrap(), key);
+}
+
+#[test]
+fn foreign_join_token_moves_no_client_agent_whose_servers_are_only_down() {
+    let site = Site::new();
+    let [s1, other] = ["s1", "other"].map(|name| site.found(name));
+    let c1 = site.machine("c1");
+    c1.enroll(&s1.join_token(&[]), &[]).success();
+    let join_token = other.join_token(&[]);
+    let s1 = kill(s1);
+
+    let node = c1.start_by(bare_agent(&c1, &join_token), &other.token);
+    node.agent.wait_for_output("own servers may only be down");
+    node.agent.wait_for_output("cannot renew the credentials, and will retry");
+    drop(node);
+    assert_eq!(authorities(&c1), authorities(&s1));
+
+    // A cluster that was rebuilt at a known address takes the agent over.
+    remember(&c1, &other);
+    wait_for_write(&c1.start_by(bare_agent(&c1, &join_token), &other.token));
+}
+
+#[test]
+fn foreign_ca_at_a_remembered_address_does_not_stop_expired_servers() {
+    let site = Site::new();
+    let servers = three_servers(&site);
+    let other = site.found("other");
+    let token = servers[0].token.clone();
+    let machines = servers.map(kill);
+    for machine in &machines {
+        expire(machine, &machines[0]);
+        remember(machine, &other);
+    }
+
+    let before = authorities(&machines[0]);
+    let first = machines[0].start_by(bare_agent(&machines[0], &other.join_token(&["-server"])), &token);
+    first.agent.wait_for_output("has signed a short-lived certificate");
+    first.agent.wait_for_output("Enrolling with the join token has failed: the join token pins a CA");
+    let _others = [1, 2].map(|index| start_again(&machines[index], &token));
+    wait_for_write(&first);
+    machines.iter().for_each(wait_for_full_lifetime);
+    assert_eq!(authorities(&machines[0]), before);
+}
+
+#[test]
+fn foreign_ca_is_required_to_rebuild_a_cluster() {
+    let site = Site::new();
+    let lost = site.found("s1");
+    lost.run(&["snapshot", "save", "backup.snap"]).success();
+    let (ca_file, key_file) = Folder::new(&lost.machine.data_dir()).ca_key_files(&authorities(&lost.machine)[0]);
+
+    let snapshot = format!("-snapshot={}/backup.snap", lost.machine.root.display());
+    let ca_file = format!("-ca-file={}", ca_file.display());
+    let key_file = format!("-ca-key-file={}", key_file.display());
+    let machine = site.machine("s2");
+    let error = machine.init(&[&snapshot, &ca_file, &key_file]).failure();
+    assert!(error.contains("already trusts this CA"), "{error}");
+    assert!(machine.files().is_empty(), "{:?}", machine.files());
+}
+
 #[test]
 fn deleted_agent_token_is_replaced_without_a_restart() {
     let site = Site::new();

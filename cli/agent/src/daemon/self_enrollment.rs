@@ -7,7 +7,7 @@ use lictor_core::enrollment::JoinToken;
 use lictor_core::renewal::enrollment_pause;
 use lictor_core::rng::Rng;
 use lictor_runtime::identity::{Folder, Identity};
-use lictor_runtime::renewal::{Applicant, enroll, refusal};
+use lictor_runtime::renewal::{Applicant, Refusal, enroll, has_log, refusal};
 use lictor_runtime::{DataDir, random_seed};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -40,6 +40,12 @@ pub(super) fn run(plan: &Plan, secrets: &Secrets) -> Result<bool, String> {
 
     let folder = &enrollment.folder;
     let enrolled = match Identity::load(folder).map_err(|error| error.to_string())? {
+        // Nothing shows to which cluster the log belongs.
+        None if has_log(data_dir) => Err(format!(
+            "cannot enroll: {} has a raft log, but no identity. Run `lictor enroll` if the log is from the join \
+             token's cluster, or else empty the directory",
+            data_dir.display()
+        )),
         None => runtime.block_on(enroll_with_retries(plan, folder, secrets, None)).map(|()| true),
         Some(identity) => Ok(runtime.block_on(replace_if_refused(plan, &identity, secrets))),
     };
@@ -51,18 +57,30 @@ pub(super) fn run(plan: &Plan, secrets: &Secrets) -> Result<bool, String> {
 async fn replace_if_refused(plan: &Plan, identity: &Identity, secrets: &Secrets) -> bool {
     // An enrolled agent does not need its join token, whose file may be gone.
     let Ok(token) = secrets.join_token() else { return false };
-    let Ok(Some(why)) = timeout(INQUIRY_TIMEOUT, refusal(identity, &token)).await else { return false };
+    let inquiry = timeout(INQUIRY_TIMEOUT, refusal(identity, &token)).await;
+    let Ok(Some(Refusal { why, objection })) = inquiry else { return false };
+    if let Some(objection) = objection {
+        say(&format!("==> WARNING: starting with the present identity: {objection}"));
+        return false;
+    }
     say(&format!("==> The cluster refuses this machine's identity: {why}"));
     let deadline = Instant::now() + REENROLLMENT_TIMEOUT;
-    let enrolled = enroll_with_retries(plan, identity.folder(), secrets, Some(deadline)).await;
+    let enrolled = enroll_with_retries(plan, identity.folder(), secrets, Some(Replacement { token, deadline })).await;
     enrolled.inspect_err(|why| say(&format!("==> WARNING: starting with the refused identity: {why}"))).is_ok()
+}
+
+/// The limits of an attempt to replace an identity.
+struct Replacement {
+    /// The join token that was checked against the identity. A newer one in the file may be another cluster's.
+    token: JoinToken,
+    deadline: Instant,
 }
 
 async fn enroll_with_retries(
     plan: &Plan,
     folder: &Folder,
     secrets: &Secrets,
-    deadline: Option<Instant>,
+    replacement: Option<Replacement>,
 ) -> Result<(), String> {
     let given = &plan.given.0;
     let applicant =
@@ -71,8 +89,11 @@ async fn enroll_with_retries(
     let mut attempts = 0;
     let mut printed: Option<(String, Instant)> = None;
     loop {
-        // The file may have received a newer token.
-        let token = secrets.join_token()?;
+        let token = match &replacement {
+            Some(replacement) => replacement.token.clone(),
+            // The file may have received a newer token.
+            None => secrets.join_token()?,
+        };
         check_settings(given, &token)?;
         let error = match enroll(folder, &token, &applicant).await {
             Ok(credentials) => {
@@ -83,7 +104,7 @@ async fn enroll_with_retries(
             Err(error) => error,
         };
 
-        let is_late = deadline.is_some_and(|deadline| deadline <= Instant::now());
+        let is_late = replacement.as_ref().is_some_and(|replacement| replacement.deadline <= Instant::now());
         if is_late || (error.is_final && !error.is_name_live) {
             return Err(format!("cannot enroll: {error}"));
         }

@@ -45,13 +45,24 @@ impl Store {
     /// supplies the secrets of that server's ACL tokens.
     ///
     /// # Errors
-    /// Fails if the name, the key, the certificate or the management token is invalid.
+    /// Fails if the name, the key, the certificate or the management token is invalid, or if the saved store trusts the
+    /// certificate.
     pub fn founded(founding: Founding, rng: &mut Rng) -> Result<(Self, Grant), Error> {
         let Founding { datacenter, authority, name, public_key, exec, management_token, wall_clock, saved } = founding;
         check_machine(&name, &public_key)?;
         check_authority(&authority)?;
         if Uuid::try_parse(&management_token.0).is_err() {
             return Err(Error::Invalid("the management token must be a UUID".to_owned()));
+        }
+
+        // Only a new CA tells the lost cluster's servers that they must set their logs aside.
+        let lost = saved.as_ref().and_then(Self::enrollment);
+        if lost.is_some_and(|lost| lost.authorities.trusted().any(|trusted| *trusted == authority)) {
+            return Err(Error::Invalid(
+                "the snapshot's cluster already trusts this CA, so its servers could form a second cluster from their \
+                 logs: use a new CA"
+                    .to_owned(),
+            ));
         }
 
         let mut store = saved.unwrap_or_else(|| Self { applied: Index(1), protocol: Protocol::V15, ..Self::default() });
