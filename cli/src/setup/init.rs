@@ -247,7 +247,6 @@ impl Founder<'_> {
             public_key: &grant.public_key,
             datacenter,
             domain,
-            dns_names: &[],
             addresses: &self.configuration.addresses(),
         };
         let chain = ClusterAuthority::new(&self.ca)?.certify(&holder, grant.lifetime)?;

@@ -101,7 +101,6 @@ impl Loader {
             public_key: own_key.public_key_raw(),
             datacenter: &self.datacenter,
             domain: &self.domain,
-            dns_names: &[],
             addresses: &[],
         };
         let mut chain = authority.certify(&holder, LIFETIME)?;

@@ -84,8 +84,6 @@ pub struct Application<'a> {
     pub name: &'a str,
     /// The machine's key, on the curve P-256.
     pub key: &'a KeyPair,
-    /// Ignored: a machine cannot choose DNS names.
-    pub dns_names: Vec<String>,
     /// Additional IP addresses for the certificate.
     pub addresses: Vec<IpAddr>,
     /// The basis of the request.

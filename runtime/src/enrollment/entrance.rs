@@ -268,7 +268,6 @@ impl Entrance {
             public_key: &grant.public_key,
             datacenter: &self.datacenter,
             domain: &self.domain,
-            dns_names: &[],
             addresses: &request.addresses,
         };
         let chain = signer.authority.certify(&holder, grant.lifetime)?;

@@ -182,7 +182,7 @@ impl Machine {
     }
 
     fn application<'a>(&'a self, purpose: Purpose<'a>) -> Application<'a> {
-        Application { name: self.name, key: &self.key, dns_names: Vec::new(), addresses: Vec::new(), purpose }
+        Application { name: self.name, key: &self.key, addresses: Vec::new(), purpose }
     }
 
     fn enrollment(&self, role: Role) -> Application<'_> {
@@ -242,7 +242,6 @@ async fn pretend(signer: &CaKey, shown: &CaKey, role: Role) -> (SocketAddr, Join
         public_key: key.public_key_raw(),
         datacenter: "dc1",
         domain: "consul",
-        dns_names: &[],
         addresses: &[],
     };
     let mut chain = ClusterAuthority::new(signer).unwrap().certify(&holder, LIFETIME).unwrap();

@@ -145,7 +145,6 @@ pub(super) fn application<'a>(
     Application {
         name: applicant.name,
         key,
-        dns_names: Vec::new(),
         addresses: applicant.addresses.clone(),
         purpose: Purpose::Enroll { token, role: applicant.wants_server.map_or(token.role, role) },
     }

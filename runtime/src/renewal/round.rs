@@ -55,7 +55,6 @@ impl Round<'_> {
         let application = Application {
             name: &credentials.name,
             key: self.identity.key(),
-            dns_names: Vec::new(),
             addresses: self.addresses.to_vec(),
             purpose: Purpose::Renew { role: role(credentials.is_server), report: self.report.clone() },
         };

@@ -312,7 +312,6 @@ impl Renewer {
                 public_key: self.identity.key().public_key_raw(),
                 datacenter: &credentials.datacenter,
                 domain: &credentials.domain,
-                dns_names: &[],
                 addresses: &self.addresses,
             };
             let authority = ClusterAuthority::new(key.ok_or("this server does not hold the CA's key")?)?;

@@ -54,8 +54,6 @@ pub struct Holder<'a> {
     pub datacenter: &'a str,
     /// The cluster's DNS domain.
     pub domain: &'a str,
-    /// Ignored: a machine cannot choose DNS names.
-    pub dns_names: &'a [String],
     /// Additional IP addresses.
     pub addresses: &'a [IpAddr],
 }
@@ -113,7 +111,7 @@ impl ClusterAuthority {
     ///
     /// Fails if there are too many addresses, or if the CA's name constraints forbid a name.
     pub fn certify(&self, holder: &Holder<'_>, lifetime: Duration) -> Result<Vec<Vec<u8>>, String> {
-        let Holder { name, role, public_key, datacenter, domain, addresses, .. } = *holder;
+        let Holder { name, role, public_key, datacenter, domain, addresses } = *holder;
         let names = certificate_names(role, datacenter, domain, addresses)?;
         let now = now()?;
         // The spaces prevent other programs from interpreting the common name as a host name.

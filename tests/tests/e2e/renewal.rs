@@ -68,7 +68,6 @@ fn expire(machine: &Machine, server: &Machine) {
         public_key: key.public_key_raw(),
         datacenter: "dc1",
         domain: "consul",
-        dns_names: &[],
         addresses: &[],
     };
     credentials.chain = authority.certify(&holder, Duration::ZERO).unwrap();

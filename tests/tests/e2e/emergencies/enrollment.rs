@@ -205,7 +205,11 @@ fn stolen_client_agent_is_shut_out_and_lost_servers_are_rebuilt() {
     let [shut_out, _, _] = blocks(PAGE, "## A stolen machine");
     let [rebuild] = blocks(PAGE, "## Losing all servers");
     let mut fleet = Fleet::start();
+    fleet.machines[FIRST].must("lictor join-token create -uses=100 > group.token");
     fleet.steal(WEB2);
+    // The rotation would delete the join tokens too, but the thief could enroll until then.
+    fleet.machines[FIRST].must(&shut_out[0].commands[0].0);
+    fleet.machines[FIRST].follow("lictor join-token list -format=json | jq length", "0");
     fleet.follow(&shut_out);
     fleet.assert_serves(&[WEB1]);
     fleet.assert_shut_out();
