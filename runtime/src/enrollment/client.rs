@@ -203,7 +203,7 @@ async fn exchange_with(
 /// Connects to a server and verifies it. Returns the connection and its exporter value.
 pub(super) async fn connect(server: SocketAddr, target: &Target) -> Result<(TlsStream<TcpStream>, [u8; 32]), Failure> {
     let late = |limit: Duration| Failure::Unreachable(format!("no answer within {limit:?}"));
-    let connected = target.source.map(Source::new).unwrap_or_default().connect(server, CONNECT_TIMEOUT).await;
+    let connected = target.source.map_or_default(Source::new).connect(server, CONNECT_TIMEOUT).await;
     let stream = connected.map_err(|_| late(CONNECT_TIMEOUT))?.map_err(|error| unreachable(&error))?;
     let stream = timeout(REQUEST_TIMEOUT, handshake(stream, target)).await.map_err(|_| late(REQUEST_TIMEOUT))??;
     let binding = stream.get_ref().1.export_keying_material([0; 32], BINDING_LABEL, None);

@@ -80,7 +80,7 @@ impl Table {
 
     /// Returns a leader's grant for a machine. `store` supplies the ACL tokens.
     pub(super) fn grant(&self, store: &Store, machine: &Machine) -> Grant {
-        let secret = |accessor| Secret(store.token_by_accessor(accessor).map(|it| it.id.clone()).unwrap_or_default());
+        let secret = |accessor| Secret(store.token_by_accessor(accessor).map_or_default(|it| it.id.clone()));
         Grant {
             name: machine.name.clone(),
             role: machine.role,
