@@ -12,14 +12,14 @@ mod credentials;
 mod folder;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 pub use credentials::Credentials;
 pub use folder::Folder;
 pub(crate) use folder::delete;
 pub use lictor_core::enrollment::CaKey;
-use lictor_core::renewal::is_overdue;
+use lictor_core::renewal::{LastRenewal, is_overdue};
 use lictor_core::status::Inspection;
 use rcgen::KeyPair;
 use rustls::pki_types::PrivatePkcs8KeyDer;
@@ -27,18 +27,6 @@ use rustls::sign::CertifiedKey;
 
 pub use crate::tls::Error;
 use crate::tls::Material;
-
-/// The result of the latest renewal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum LastRenewal {
-    /// The leader has granted the renewal, or the first one is still in progress.
-    #[default]
-    Granted,
-    /// No leader has answered, or the answer could not be stored.
-    Unconfirmed,
-    /// The cluster does not know the machine, or its servers present another CA.
-    Refused,
-}
 
 /// The key and the current credentials of a running agent.
 pub struct Identity {
@@ -96,16 +84,16 @@ impl Identity {
         material.with_enrolled(certificate, if adds_cas { &credentials.authorities } else { &[] })
     }
 
-    /// Returns whether the cluster has refused the latest renewal.
+    /// Returns the result of the latest renewal.
     #[must_use]
-    pub fn must_enroll(&self) -> bool {
-        *self.last_renewal() == LastRenewal::Refused
+    pub fn last_renewal(&self) -> LastRenewal {
+        *self.last_renewal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records in `inspection` whether renewals fail.
     pub fn inspect(&self, inspection: &mut Inspection) {
-        let last = *self.last_renewal();
-        inspection.must_enroll = last == LastRenewal::Refused;
+        let last = self.last_renewal();
+        inspection.must_enroll = last.is_refusal();
         let time_left = (last == LastRenewal::Unconfirmed).then(|| self.credentials().time_left());
         inspection.overdue = time_left.filter(|time_left| is_overdue(*time_left));
     }
@@ -121,8 +109,8 @@ impl Identity {
         Ok(())
     }
 
-    pub(crate) fn last_renewal(&self) -> MutexGuard<'_, LastRenewal> {
-        self.last_renewal.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn set_last_renewal(&self, last: LastRenewal) {
+        *self.last_renewal.lock().unwrap_or_else(PoisonError::into_inner) = last;
     }
 
     fn certified_key(&self, credentials: &Credentials) -> Result<CertifiedKey, Error> {

@@ -124,11 +124,18 @@ impl NoticeLog {
         if config.acl.datacenter.as_ref() != Some(&config.datacenter) {
             return tracing::info!("snapshot: replaced the cluster's state with a restored snapshot at index {index}");
         }
-        tracing::warn!(
-            "snapshot: replaced the cluster's state, including all ACL tokens, with a restored snapshot at index \
-             {index}. If an agent's token is not in the snapshot, the agent is denied access until you give it a new \
-             token with `lictor acl set-agent-token`"
-        );
+        if config.enrolled_key.is_some() {
+            tracing::warn!(
+                "snapshot: replaced the cluster's state, including the ACL tokens, with a restored snapshot at index \
+                 {index}. Enrolled machines keep their tokens, and all join tokens are deleted"
+            );
+        } else {
+            tracing::warn!(
+                "snapshot: replaced the cluster's state, including all ACL tokens, with a restored snapshot at index \
+                 {index}. If an agent's token is not in the snapshot, the agent is denied access until you give it a \
+                 new token with `lictor acl set-agent-token`"
+            );
+        }
         for (which, secret) in [("agent", &config.acl.agent_token), ("default", &config.acl.token)] {
             if secret.as_ref().is_some_and(|secret| store.token(secret).is_none()) {
                 tracing::warn!(

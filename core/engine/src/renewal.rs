@@ -11,6 +11,8 @@ use crate::api::enrollment::{LIFETIME, PROVISIONAL_LIFETIME};
 use crate::auto_encrypt::{SIGNATURES_PER_SECOND, backoff, rotate_randomly, server_address, servers};
 use crate::config::Config;
 use crate::discovery::lookup_command;
+use crate::enrollment::limits::MAX_SERVERS;
+use crate::identity::NotReady;
 #[doc(no_inline)]
 pub use crate::io::Update;
 use crate::peers::keyring;
@@ -40,6 +42,12 @@ const LONGEST_PAUSE: Duration = Duration::from_mins(1);
 
 /// How long gossip may take to find the servers before the agent suspects its keyring.
 const GOSSIP_GRACE: Duration = Duration::from_secs(2);
+
+/// How long an agent that starts is not ready while it does not know whether the cluster accepts it.
+const FIRST_RENEWAL_WAIT: Duration = Duration::from_secs(10);
+
+/// The number of generations in one CA rotation.
+const ROTATION_STEPS: u64 = 3;
 
 /// The observations that can make a renewal due early.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,8 +95,10 @@ pub enum Outcome {
 pub enum Evidence {
     /// The leader has answered, through a verified server, that it does not know the machine.
     UnknownMachine,
-    /// A known server address presents another CA, and no other server a trusted one. Nothing authenticates this: the
-    /// servers may only be down, and the address may have been reused.
+    /// A known server address presents another CA, and the cluster's own gossip is a whole rotation ahead.
+    MissedRotation,
+    /// More known servers present another CA than a trusted one. Nothing authenticates this: the servers may only be
+    /// down, and their addresses may have been reused.
     OtherCa,
     /// The known servers are silent, and only an address in the join token presents another CA.
     OtherCaElsewhere,
@@ -102,10 +112,93 @@ impl Evidence {
         matches!(self, Self::UnknownMachine)
     }
 
+    /// Returns whether an outage cannot explain the evidence.
+    #[must_use]
+    pub const fn is_conclusive(self) -> bool {
+        matches!(self, Self::UnknownMachine | Self::MissedRotation)
+    }
+
     /// Returns the outcome for the schedule. Unauthenticated evidence does not delay further attempts.
     #[must_use]
     pub const fn outcome(self) -> Outcome {
         if self.is_authenticated() { Outcome::Refused } else { Outcome::Failed }
+    }
+}
+
+/// The servers that an attempt to renew has met without reaching a leader. A server that has missed a rotation shares
+/// the machine's outdated CA, so one server with a trusted CA does not show that the machine's identity is still good.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// The number of other hosts that have proved a trusted CA.
+    pub trusted_ca: usize,
+    /// The number of known hosts that have presented another CA.
+    pub other_ca: usize,
+    /// Whether an address that only the join token names has presented another CA.
+    pub has_other_ca_elsewhere: bool,
+    /// The number of generations by which gossip is ahead of the machine.
+    pub generations_behind: u64,
+}
+
+impl Tally {
+    /// Returns the sign that the machine must enroll again, if there is one.
+    #[must_use]
+    pub const fn evidence(self) -> Option<Evidence> {
+        if self.other_ca > 0 && self.generations_behind >= ROTATION_STEPS {
+            Some(Evidence::MissedRotation)
+        } else if self.other_ca > self.trusted_ca {
+            Some(Evidence::OtherCa)
+        } else if self.has_other_ca_elsewhere && self.trusted_ca == 0 {
+            Some(Evidence::OtherCaElsewhere)
+        } else {
+            None
+        }
+    }
+}
+
+/// The result of an agent's latest renewal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LastRenewal {
+    /// The first renewal is still in progress.
+    #[default]
+    Pending,
+    /// The leader has granted the renewal.
+    Granted,
+    /// No leader has answered, or the answer could not be stored.
+    Unconfirmed,
+    /// The cluster does not know the machine, or its servers present another CA.
+    Refused(Evidence),
+}
+
+impl LastRenewal {
+    /// Returns the state after another renewal. Only a leader's grant ends a conclusive refusal.
+    #[must_use]
+    pub const fn followed_by(self, next: Self) -> Self {
+        if self.is_conclusive_refusal() && !matches!(next, Self::Granted) { self } else { next }
+    }
+
+    /// Returns whether there is any sign that the agent must enroll again.
+    #[must_use]
+    pub const fn is_refusal(self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+
+    /// Returns whether the agent must certainly enroll again.
+    #[must_use]
+    pub const fn is_conclusive_refusal(self) -> bool {
+        matches!(self, Self::Refused(evidence) if evidence.is_conclusive())
+    }
+
+    /// Checks whether an enrolled agent is ready. `in_cluster` is the readiness by the rules for all agents.
+    ///
+    /// # Errors
+    /// Fails if the agent must enroll again, and briefly during its first renewal. Evidence that an outage can explain
+    /// only replaces the reason of an agent that is not ready anyway.
+    pub fn readiness(self, in_cluster: Result<(), NotReady>, uptime: Duration) -> Result<(), NotReady> {
+        if self.is_conclusive_refusal() || (self.is_refusal() && in_cluster.is_err()) {
+            return Err(NotReady::MustEnroll);
+        }
+        in_cluster?;
+        if self == Self::Pending && uptime < FIRST_RENEWAL_WAIT { Err(NotReady::FirstRenewal) } else { Ok(()) }
     }
 }
 
@@ -303,6 +396,13 @@ impl Held {
     pub fn needs_stopgap(&self) -> bool {
         self.time_left < PROVISIONAL_LIFETIME / 2
     }
+
+    /// Returns whether to take a provisional answer of `generation` at once, because each further server may wait for
+    /// a leader too. Otherwise the machine asks on, because the answering server may be the only one without a leader.
+    #[must_use]
+    pub fn settles_for(&self, generation: u64, is_cut_off: bool) -> bool {
+        self.needs_stopgap() || is_cut_off || generation > self.generation
+    }
 }
 
 /// The credentials that a server offers.
@@ -370,6 +470,17 @@ impl Reach {
     }
 }
 
+/// A server that is alive in an enrolled agent's gossip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LiveServer {
+    /// The address of the server port.
+    pub address: SocketAddr,
+    /// The LAN gossip address.
+    pub gossip_address: SocketAddr,
+    /// The advertised generation of the authorities, or 0.
+    pub generation: u64,
+}
+
 /// The sources from which an agent learns where to renew.
 #[derive(Clone, Copy, Debug)]
 pub struct KnownServers<'a> {
@@ -421,6 +532,14 @@ fn with_port(entry: &str, port: u16) -> String {
 pub fn remembered_servers(current: &[SocketAddr], former: &[SocketAddr]) -> Vec<SocketAddr> {
     let gone = former.iter().filter(|address| !current.contains(address));
     current.iter().chain(gone).copied().take(REMEMBERED_SERVERS.max(current.len())).collect()
+}
+
+/// Returns the addresses to store if `stored` lacks one of the `live` ones. An agent that leaves forgets the members,
+/// so its next start depends on these addresses, and its next renewal may be days away.
+#[must_use]
+pub fn updated_servers(live: impl Iterator<Item = SocketAddr>, stored: &[SocketAddr]) -> Option<Vec<SocketAddr>> {
+    let live: Vec<_> = live.take(MAX_SERVERS).collect();
+    live.iter().any(|address| !stored.contains(address)).then(|| remembered_servers(&live, stored))
 }
 
 #[cfg(test)]
@@ -513,6 +632,45 @@ mod tests {
         assert_eq!(client(UnknownMachine).check(), Ok(()));
         assert_eq!(client(OtherCa).check(), Ok(()));
         assert_eq!(client(OtherCaElsewhere).check(), Err(Objection::MayBeOutage));
+    }
+
+    #[test]
+    fn stale_server_hides_no_rotation_and_an_outage_shows_none() {
+        let evidence = |trusted_ca, other_ca, generations_behind| {
+            Tally { trusted_ca, other_ca, generations_behind, has_other_ca_elsewhere: false }.evidence()
+        };
+        assert_eq!(evidence(1, 1, 3), Some(Evidence::MissedRotation));
+        assert_eq!(evidence(1, 2, 0), Some(Evidence::OtherCa));
+        assert_eq!(evidence(1, 1, 2), None);
+        assert_eq!(evidence(0, 0, 3), None);
+    }
+
+    #[test]
+    fn only_conclusive_evidence_makes_a_working_agent_unready() {
+        use LastRenewal::{Granted, Pending, Refused, Unconfirmed};
+        for refused in [Evidence::UnknownMachine, Evidence::MissedRotation].map(Refused) {
+            assert_eq!(refused.followed_by(Unconfirmed).readiness(Ok(()), SECOND), Err(NotReady::MustEnroll));
+            assert_eq!(refused.followed_by(Granted).readiness(Ok(()), SECOND), Ok(()));
+        }
+        for suspected in [Evidence::OtherCa, Evidence::OtherCaElsewhere].map(Refused) {
+            assert_eq!(suspected.readiness(Ok(()), SECOND), Ok(()));
+            assert_eq!(suspected.readiness(Err(NotReady::NoServers), SECOND), Err(NotReady::MustEnroll));
+            assert_eq!(suspected.followed_by(Unconfirmed), Unconfirmed);
+        }
+        assert_eq!(Unconfirmed.readiness(Ok(()), SECOND), Ok(()));
+        assert_eq!(Pending.readiness(Ok(()), SECOND), Err(NotReady::FirstRenewal));
+        assert_eq!(Pending.readiness(Ok(()), FIRST_RENEWAL_WAIT), Ok(()));
+    }
+
+    #[test]
+    fn only_a_new_server_changes_the_stored_addresses() {
+        let address = |host| SocketAddr::from(([10, 0, 0, host], 8300));
+        let stored = [1, 2].map(address);
+        assert_eq!(updated_servers([2].map(address).into_iter(), &stored), None);
+        assert_eq!(updated_servers([2, 3].map(address).into_iter(), &stored), Some([2, 3, 1].map(address).into()));
+
+        let many = updated_servers((1..100).map(address), &stored).unwrap();
+        assert_eq!(updated_servers((1..100).map(address), &many), None);
     }
 
     #[test]

@@ -143,6 +143,11 @@ impl ExchangeError {
         self.any(|failure| failure.rejection() == Some(RejectionKind::NameIsLive))
     }
 
+    /// Returns whether no address could be reached.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        !self.failures.is_empty() && !self.any(|failure| !matches!(failure, Failure::Unreachable(_)))
+    }
+
     /// Returns whether a server has proved that it belongs to the machine's cluster.
     pub(crate) fn has_verified_server(&self) -> bool {
         self.any(|failure| failure.rejection().is_some())

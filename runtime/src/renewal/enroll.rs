@@ -70,7 +70,9 @@ pub async fn enroll(folder: &Folder, token: &JoinToken, applicant: &Applicant<'_
                 on_disk(folder, move |_| remove_created(&created)).await?;
             }
             let is_name_live = error.is_name_live();
-            return Err(EnrollError { is_final: error.is_final(), is_name_live, why: error.to_string() });
+            let hint =
+                if error.is_unreachable() { ". If the servers have changed, create a new join token" } else { "" };
+            return Err(EnrollError { is_final: error.is_final(), is_name_live, why: format!("{error}{hint}") });
         }
     };
 
@@ -130,6 +132,8 @@ pub async fn refusal(identity: &Identity, token: &JoinToken) -> Option<Refusal> 
         others,
         own: Vec::new(),
         source: None,
+        agent: None,
+        is_cut_off: false,
         addresses: &[],
     };
     let failure = round.ask().await.err()?;

@@ -10,7 +10,10 @@ use lictor_core::api::enrollment::{self, PROVISIONAL_LIFETIME, Report, Role};
 use lictor_core::api::{Call, Error, Response, agent};
 use lictor_core::duration;
 use lictor_core::enrollment::JoinToken;
-use lictor_core::renewal::{self, Adoption, CLUSTER_FILE, Evidence, Held, Offer, Outcome, Reach, Schedule, Symptoms};
+use lictor_core::log_text::RATE_LIMITED;
+use lictor_core::renewal::{
+    self, Adoption, CLUSTER_FILE, Evidence, Held, LastRenewal, LiveServer, Offer, Outcome, Reach, Schedule, Symptoms,
+};
 use lictor_core::rng::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,7 +22,7 @@ use super::round::{Answer, Failure, Round};
 use super::storage::{self, on_disk};
 use crate::enrollment::{Target, exchange};
 use crate::handle::Handle;
-use crate::identity::{Credentials, Folder, Identity, LastRenewal, delete};
+use crate::identity::{Credentials, Folder, Identity, delete};
 use crate::random::random_seed;
 use crate::tls::{ClusterAuthority, Holder, PeerTls};
 
@@ -28,6 +31,9 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// The interval at which the task checks that the servers know its tokens. The token cache answers most checks.
 const TOKEN_PERIOD: Duration = Duration::from_secs(10);
+
+/// The pause after a failure to store the servers' addresses.
+const STORAGE_RETRY: Duration = Duration::from_secs(10);
 
 /// How long a server with an expired certificate waits for an answer before it signs its own.
 const STOPGAP_AFTER: Duration = Duration::from_secs(3);
@@ -89,7 +95,14 @@ impl Renewer {
         let mut progress = Progress { schedule, rng, stored, lacks_ca_key: false, evidence: None, next_warning: None };
         let mut next_token_check = Instant::now() + TOKEN_PERIOD;
         let mut lacks_token = false;
+        let mut next_address_check = Instant::now();
         loop {
+            if next_address_check <= Instant::now()
+                && let Err(why) = self.store_servers(&mut progress).await
+            {
+                tracing::warn!(target: RATE_LIMITED, "enrollment: cannot store the servers' addresses: {why}");
+                next_address_check = Instant::now() + STORAGE_RETRY;
+            }
             if next_token_check <= Instant::now() {
                 lacks_token = self.lacks_token().await;
                 next_token_check = Instant::now() + TOKEN_PERIOD;
@@ -105,6 +118,20 @@ impl Renewer {
             }
             sleep(progress.schedule.due().since(clock.now()).min(PERIOD)).await;
         }
+    }
+
+    /// Adds the addresses of new servers to the credentials. This needs no leader.
+    async fn store_servers(&self, progress: &mut Progress) -> Result<(), String> {
+        let live = self.agent.view().renewal_servers().to_vec();
+        // The credentials in effect differ from the stored ones after a stopgap or a failed write.
+        if let Some(next) = with_servers(&self.identity.credentials(), &live) {
+            self.identity.replace(next).map_err(|error| error.to_string())?;
+        }
+        if let Some(next) = with_servers(&progress.stored, &live) {
+            let storing = on_disk(self.identity.folder(), move |folder| folder.save(&next).map(|()| Arc::new(next)));
+            progress.stored = storing.await?;
+        }
+        Ok(())
     }
 
     async fn call(&self, call: Call) -> Option<Result<Response, Error>> {
@@ -161,7 +188,7 @@ impl Renewer {
     async fn renew(&self, progress: &mut Progress) -> Result<Outcome, Failure> {
         let report = self.report(&progress.stored).await?;
         let suspects_keyring = progress.schedule.suspects_keyring(self.agent.clock().now());
-        let round = self.round(report.clone(), &mut progress.rng).await;
+        let round = self.round(report.clone(), suspects_keyring, &mut progress.rng).await;
         let mut asking = pin!(round.ask());
         let result = if let Ok(result) = timeout(STOPGAP_AFTER, &mut asking).await {
             result
@@ -198,7 +225,7 @@ impl Renewer {
         Ok(storage::report(stored, &on_disk(self.identity.folder(), Folder::ca_keys).await?))
     }
 
-    async fn round(&self, report: Report, rng: &mut Rng) -> Round<'_> {
+    async fn round(&self, report: Report, suspects_keyring: bool, rng: &mut Rng) -> Round<'_> {
         let members = match self.call(Call::new(agent::Request::Members { wan: false })).await {
             Some(Ok(Response::Members(members))) => members,
             _ => Vec::new(),
@@ -223,6 +250,8 @@ impl Renewer {
             own: own.iter().map(ToString::to_string).collect(),
             source: Some(self.listening),
             addresses: &self.addresses,
+            agent: Some(&self.agent),
+            is_cut_off: suspects_keyring,
         }
     }
 
@@ -336,27 +365,30 @@ impl Renewer {
                 (Outcome::Provisional, LastRenewal::Unconfirmed, "no leader answers".to_owned())
             }
             Ok(outcome) => {
-                *self.identity.last_renewal() = LastRenewal::Granted;
+                self.identity.set_last_renewal(LastRenewal::Granted);
                 progress.next_warning = None;
                 return outcome;
             }
-            Err(Failure { evidence: Some(evidence), why }) => (evidence.outcome(), LastRenewal::Refused, why),
+            Err(Failure { evidence: Some(evidence), why }) => (evidence.outcome(), LastRenewal::Refused(evidence), why),
             Err(Failure { why, .. }) => (Outcome::Failed, LastRenewal::Unconfirmed, why),
         };
-        let before = std::mem::replace(&mut *self.identity.last_renewal(), last);
+        let before = self.identity.last_renewal();
+        self.identity.set_last_renewal(before.followed_by(last));
 
         let now = Instant::now();
         let next_warning = progress.next_warning.get_or_insert(now + QUIET_FAILURE);
-        let is_new_refusal = last == LastRenewal::Refused && before != last;
+        let is_new_refusal = last.is_refusal() && before.followed_by(last) != before;
         if *next_warning > now && !is_new_refusal {
             tracing::debug!("enrollment: cannot renew the credentials: {why}");
             return outcome;
         }
         *next_warning = now + WARNING_INTERVAL;
-        if last == LastRenewal::Refused {
-            let condition = if outcome == Outcome::Refused { "" } else { ", unless its servers are only down" };
+        if last.is_refusal() {
+            let condition = if last.is_conclusive_refusal() { "" } else { ", unless its servers are only down" };
             let alternative =
                 if progress.stored.is_server { "" } else { ", or restart it with one in LICTOR_JOIN_TOKEN" };
+            // A server's refusal ends with the remedy, which this line has already given.
+            let why = why.replace(". It must enroll again, with a new join token", "");
             tracing::error!(
                 "enrollment: this agent must enroll again{condition}: stop it and run `lictor enroll` with a new join \
                  token{alternative}. The renewal was refused: {why}"
@@ -366,6 +398,17 @@ impl Renewer {
         }
         outcome
     }
+}
+
+/// Returns the credentials with the addresses of the `live` servers, or `None` if they already have them.
+fn with_servers(held: &Credentials, live: &[LiveServer]) -> Option<Credentials> {
+    let servers = renewal::updated_servers(live.iter().map(|server| server.address), &held.servers);
+    let gossip = renewal::updated_servers(live.iter().map(|server| server.gossip_address), &held.gossip_addresses);
+    (servers.is_some() || gossip.is_some()).then(|| Credentials {
+        servers: servers.unwrap_or_else(|| held.servers.clone()),
+        gossip_addresses: gossip.unwrap_or_else(|| held.gossip_addresses.clone()),
+        ..held.clone()
+    })
 }
 
 /// Combines the credentials that a machine holds with the adopted parts of those that a server offers.

@@ -173,6 +173,75 @@ fn forgotten_agent_says_so_and_enrolls_again_with_its_services() {
     });
 }
 
+#[test]
+fn client_agent_rejoins_after_the_first_server_is_replaced() {
+    let site = Site::new();
+    let s1 = site.found("s1");
+    s1.run(&["operator", "autopilot", "set-config", "-server-stabilization-time=1s"]).success();
+    let c1 = site.join("c1", &s1.join_token(&[]), &s1);
+    let join_token = s1.join_token(&["-server", "-uses=2"]);
+    let others = ["s2", "s3"].map(|name| site.join(name, &join_token, &s1));
+    s1.wait_for_voters(&["s1", "s2", "s3"]);
+    until("the client agent has stored the new servers", || {
+        let stored = Folder::new(&c1.machine.data_dir()).load().unwrap()?;
+        (stored.servers.len() == 3 && stored.gossip_addresses.len() == 3).then_some(())
+    });
+    s1.run(&["leave"]).success();
+    others[0].wait_for_voters(&["s2", "s3"]);
+    drop(s1);
+
+    c1.agent.end(Signal::TERM);
+    let c1 = c1.machine.start(&c1.token);
+    c1.run(&["ready", "-wait=1m"]).success();
+    wait_for_write(&c1);
+}
+
+fn wait_for_refusal(node: &Node) {
+    until("the readiness probe names the refusal", || {
+        let ready = node.run(&["ready"]);
+        (!ready.is_success && ready.failure().contains("must enroll again")).then_some(())
+    });
+}
+
+#[test]
+fn stale_server_does_not_hide_a_missed_rotation() {
+    let site = Site::new();
+    let [s1, _s2, s3] = three_servers(&site);
+    let c1 = site.join("c1", &s1.join_token(&[]), &s1);
+    let [s3, c1] = [s3, c1].map(kill);
+    wait_for_member(&s1, "s3", "failed");
+    wait_for_member(&s1, "c1", "failed");
+    s1.run(&["tls", "rotate-ca", "-force"]).success();
+
+    let _stale = start_again(&s3, &s1.token);
+    let token_file = c1.root.join("join.token");
+    fs::write(&token_file, "").unwrap();
+    let mut command = c1.agent_command();
+    command.env("LICTOR_JOIN_TOKEN_FILE", &token_file);
+    let node = c1.start_by(command, &s1.token);
+    wait_for_refusal(&node);
+    node.agent.wait_for_output("has missed a CA rotation");
+
+    fs::write(&token_file, s1.join_token(&[])).unwrap();
+    node.run(&["ready", "-wait=2m"]).success();
+    assert_eq!(authorities(&c1), authorities(&s1.machine));
+    wait_for_write(&node);
+}
+
+#[test]
+fn replaced_agent_is_never_ready() {
+    let site = Site::new();
+    let s1 = site.found("s1");
+    let join_token = s1.join_token(&["-uses=2"]);
+    let [replaced, successor] = ["c1", "c1"].map(|name| site.machine(name));
+    replaced.enroll(&join_token, &[]).success();
+    successor.enroll(&join_token, &[]).success();
+
+    let node = replaced.start(&s1.token);
+    node.run(&["ready", "-wait=3s"]).failure();
+    wait_for_refusal(&node);
+}
+
 fn authorities(machine: &Machine) -> Vec<Vec<u8>> {
     Folder::new(&machine.data_dir()).load().unwrap().unwrap().authorities
 }

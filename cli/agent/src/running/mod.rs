@@ -412,12 +412,14 @@ fn listen_for_wan(plan: Option<&crate::plan::wan::Plan>) -> Result<Option<Gossip
 /// the agent must enroll again.
 fn readiness_probe(agent: Handle, certificates: &Certificates) -> impl Fn() -> Result<(), NotReady> + use<> {
     let identity = certificates.identity().cloned();
+    let start = agent.clock().now();
     move || {
-        let must_enroll = || identity.as_ref().is_some_and(|identity| identity.must_enroll());
-        agent
-            .view()
-            .readiness(agent.clock().now())
-            .map_err(|why| if must_enroll() { NotReady::MustEnroll } else { why })
+        let now = agent.clock().now();
+        let in_cluster = agent.view().readiness(now);
+        match &identity {
+            Some(identity) => identity.last_renewal().readiness(in_cluster, now.since(start)),
+            None => in_cluster,
+        }
     }
 }
 

@@ -203,9 +203,12 @@ pub enum NotReady {
         "files in this server's data directory were deleted or replaced: see `lictor status` before you restart it"
     )]
     LostFiles,
-    /// The agent is cut off, and the cluster refuses to renew its credentials.
+    /// The cluster refuses to renew the agent's credentials.
     #[error("the cluster refuses this agent's identity, so the agent must enroll again: see its log")]
     MustEnroll,
+    /// An enrolled agent has just started, and its first renewal is in progress.
+    #[error("waiting for the cluster to confirm this agent's identity")]
+    FirstRenewal,
 }
 
 #[cfg(test)]

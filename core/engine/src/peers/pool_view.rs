@@ -9,6 +9,7 @@ use crate::id::PeerId;
 use crate::identity::Identity;
 use crate::peers::floor::OldAgents;
 use crate::protocol::Protocol;
+use crate::renewal::LiveServer;
 use crate::time::Duration;
 use crate::trust::Trust;
 
@@ -36,6 +37,8 @@ pub(crate) struct PoolView {
     pub(crate) old_agents: OldAgents,
     /// The number of live servers of this agent's cluster.
     pub(crate) live_servers: usize,
+    /// The same servers on an enrolled agent. The list is empty on any other agent.
+    pub(crate) renewal_servers: Vec<LiveServer>,
     /// The intended number of servers: this server's `bootstrap_expect`, or else that of the others. It is 0 if unknown.
     pub(crate) expected_servers: u32,
     /// Statistics of the LAN pool.

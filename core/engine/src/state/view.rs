@@ -102,6 +102,12 @@ impl View {
         self.pool_view.live_servers
     }
 
+    /// Returns the live servers if this agent is enrolled, and otherwise none.
+    #[must_use]
+    pub fn renewal_servers(&self) -> &[crate::renewal::LiveServer] {
+        &self.pool_view.renewal_servers
+    }
+
     /// Returns the tokens whose rules name unknown resources. Such rules are ignored. Also returns the index of the
     /// last change to any token.
     pub fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {

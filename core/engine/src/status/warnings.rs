@@ -7,6 +7,7 @@ use super::backups::Backups;
 use super::condition::{Condition, Kind, Level, advertises};
 use super::shortage::Shortage;
 use super::summary::{first_names, list_names};
+use crate::api::enrollment::KEY_TAG;
 use crate::api::storage::{ByteSize, DEFAULT_VALUE_BYTES, Quota, WARNING_PERCENT};
 use crate::backup::{self, Report};
 use crate::gossip::Tags;
@@ -74,6 +75,8 @@ pub struct Observations {
     /// The warnings whose cause is known. Each replaces the gossiped condition, which has no space for a cause.
     explained: Vec<Warning>,
     backups: Option<Backups>,
+    /// The names of the live members that have enrolled.
+    enrolled: BTreeSet<String>,
     /// Whether a live member refuses old agents. Otherwise the cluster is of an older release, or is Consul's.
     has_floor: bool,
 }
@@ -93,6 +96,9 @@ impl Observations {
                 self.advertised.insert((Condition::new(Level::Failing, Kind::OldAgent), name.to_owned()));
             }
             self.has_floor |= refuses_old_agents(tags);
+            if tags.contains_key(KEY_TAG) {
+                self.enrolled.insert(name.to_owned());
+            }
         }
         if let Some(report) = tags.get(backup::TAG).and_then(|tag| Report::parse(tag)) {
             let backups = self.backups.get_or_insert_default();
@@ -203,7 +209,11 @@ impl Observations {
                 Kind::CatalogSync | Kind::HiddenServices => nodes.join(", "),
                 _ => first_names(&nodes),
             };
-            let text = condition.describe(&who, self.time_of_day);
+            let text = if nodes.iter().all(|node| self.enrolled.contains(node)) {
+                condition.describe_enrolled(&who, self.time_of_day)
+            } else {
+                condition.describe(&who, self.time_of_day)
+            };
             warnings.push(Warning { level: condition.level, kind: condition.kind, nodes, text });
         }
         if let Some(backups) = &self.backups {
@@ -260,8 +270,7 @@ impl Condition {
     pub fn describe(&self, who: &str, time_of_day: Duration) -> String {
         const ASK: &str = "Run `lictor status` there for details.";
         let expiry = |what: &str, setting: &str| {
-            let when =
-                self.time_left(time_of_day).map_or_else(|| "expires soon or has expired".to_owned(), describe_expiry);
+            let when = self.describe_time_left(time_of_day);
             format!("The {what} of {who} {when}. Replace {setting} and reload.")
         };
         let at = if self.detail.is_empty() { String::new() } else { format!(" at {}", self.detail.replace(' ', ", ")) };
@@ -275,7 +284,7 @@ impl Condition {
                 format!("The TLS certificate of {who} is refused by a peer. Check its CA, its names and the clocks.")
             }
             Kind::PeerRefused => format!("A peer's TLS certificate is refused by {who}. The log there names the peer."),
-            Kind::Lockout => self.describe_lockout(who),
+            Kind::Lockout => self.describe_lockout(who, "correct ca_file or cert_file before you restart an agent"),
             Kind::ServerName => {
                 let name = if self.detail.is_empty() { "of servers" } else { &self.detail };
                 format!(
@@ -380,8 +389,23 @@ impl Condition {
         }
     }
 
-    fn describe_lockout(&self, who: &str) -> String {
-        const REMEDY: &str = "Run `lictor tls status`, and correct ca_file or cert_file before you restart an agent.";
+    /// Describes the problem of enrolled agents, whose certificates do not come from files.
+    fn describe_enrolled(&self, who: &str, time_of_day: Duration) -> String {
+        match self.kind {
+            Kind::CaExpiry => {
+                let when = self.describe_time_left(time_of_day);
+                format!("The CA certificate of {who} {when}. Run `lictor tls rotate-ca`.")
+            }
+            Kind::Lockout => self.describe_lockout(who, "enroll an agent again if it has missed a CA rotation"),
+            _ => self.describe(who, time_of_day),
+        }
+    }
+
+    fn describe_time_left(&self, time_of_day: Duration) -> String {
+        self.time_left(time_of_day).map_or_else(|| "expires soon or has expired".to_owned(), describe_expiry)
+    }
+
+    fn describe_lockout(&self, who: &str, remedy: &str) -> String {
         let problem = if self.level == Level::Warning {
             format!("The TLS certificate of {who} is not from a CA in its own ca_file, so other servers may refuse it")
         } else if let Some(peer) = self.detail.strip_prefix(Self::REFUSED_BY) {
@@ -391,7 +415,7 @@ impl Condition {
         } else {
             format!("New TLS connections between {who} and a peer fail")
         };
-        format!("{problem}. {REMEDY}")
+        format!("{problem}. Run `lictor tls status`, and {remedy}.")
     }
 
     fn describe_large_packets(&self, who: &str) -> String {

@@ -1,6 +1,8 @@
 //! The gossip tags of enrollment. Servers announce each step of a CA rotation, so that enrolled agents renew at once.
 //! Each enrolled agent shows which key it holds.
 
+use std::net::SocketAddr;
+
 use super::{Membership, view};
 use crate::agent::context::Context;
 use crate::api::agent::MemberStatus;
@@ -8,6 +10,7 @@ use crate::api::enrollment::{GENERATION_TAG, KEY_TAG, key_digest};
 use crate::case::same_name;
 use crate::gossip::Member;
 use crate::peers::server_info::is_server;
+use crate::renewal::LiveServer;
 use crate::time::Instant;
 
 impl Membership {
@@ -39,6 +42,11 @@ impl Membership {
                 && member.tags.get(KEY_TAG) != Some(&key_digest(public_key))
         })
     }
+}
+
+/// Describes a live server whose server port is at `address`.
+pub(super) fn live_server(member: &Member, address: SocketAddr) -> LiveServer {
+    LiveServer { address, gossip_address: member.address, generation: generation(member).unwrap_or(0) }
 }
 
 fn generation(member: &Member) -> Option<u64> {

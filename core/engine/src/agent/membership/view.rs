@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::enrollment::live_server;
 use super::parsed_tags::ParsedTags;
 use super::wan::Wan;
 use crate::api::agent;
@@ -66,6 +67,11 @@ pub(super) fn take(
     let mut server_tags = BTreeMap::new();
     let servers = parsed.servers(gossip, &config.datacenter);
     let expected_servers = expected_servers(config, gossip, &servers);
+    let renewal_servers = servers
+        .iter()
+        .filter(|server| config.enrolled_key.is_some() && server.status.is_live())
+        .filter_map(|server| Some(live_server(gossip.member(server.name.as_str())?, server.address)))
+        .collect();
     for ServerInfo { id, name, status, .. } in servers {
         live_servers += usize::from(status.is_live());
         // A renamed server appears under two names. Prefer the live member.
@@ -92,6 +98,7 @@ pub(super) fn take(
         old_agents: old_agents(now, config, gossip, wan, &protocols),
         protocols,
         live_servers,
+        renewal_servers,
         expected_servers,
         lan: statistics.section(),
         wan: config.server.then(|| wan.map_or(alone, |wan| Statistics::of(&wan.gossip)).section()),
