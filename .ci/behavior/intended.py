@@ -83,6 +83,11 @@ INTENDED = [
         "OpenAPI Generator's clients did not compile, had 32-bit numbers, or lost types and digits.",
     ),
     Intended(
+        r"GET /v1/openapi\.json.*",
+        r"body\.tags\[ #\d+\]\.name changes from .*",
+        "The tags are compared by their sorted position, which the new tag Enrollment shifts.",
+    ),
+    Intended(
         "lictor validate with max_protocol=13",
         "is refused: .*max_protocol.*",
         "Protocol 14 is the oldest that agents speak. Raising the limit silently would prevent the intended rollback.",
