@@ -84,8 +84,8 @@ INTENDED = [
     ),
     Intended(
         r"GET /v1/openapi\.json.*",
-        r"body\.tags\[ #\d+\]\.name changes from .*",
-        "The tags are compared by their sorted position, which the new tag Enrollment shifts.",
+        r"body\.(tags\[ #\d+\]\.name|components\.responses\.Status409\.description) changes from .*",
+        "Enrollment adds causes of status 409, and a tag, which shifts the sorted positions of the others.",
     ),
     Intended(
         "lictor validate with max_protocol=13",
