@@ -407,6 +407,8 @@ mod tests {
         missing.retain(|kind| !["Kv::PutWithTtl", "Kv::GetWithTtl", "Kv::Page"].contains(&kind.as_str()));
         // These requests need a cluster that uses enrollment. The `enrollment` scenario sends them with weak tokens.
         missing.retain(|kind| !kind.starts_with("Enrollment"));
+        // Only the `handshakes` scenario performs this request's handshakes. An end-to-end test covers its permissions.
+        missing.remove("Agent::TlsStatus");
         let config = Config::new(PeerId::default(), "n1", "10.0.0.1:8300".parse().unwrap());
         let mut targets = Targets {
             rng: &mut Rng::seeded(1),
