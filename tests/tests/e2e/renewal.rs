@@ -158,7 +158,8 @@ fn forgotten_agent_says_so_and_enrolls_again_with_its_services() {
     let c1 = kill(c1);
     wait_for_member(&s1, "c1", "failed");
     s1.run(&["force-leave", "-prune", "c1"]).success();
-    until("the record is gone", || (!s1.run(&["join-token", "machines"]).success().contains("c1")).then_some(()));
+    // A fingerprint in the table can contain "c1" too.
+    until("the record is gone", || (!s1.run(&["join-token", "machines"]).success().contains("\nc1 ")).then_some(()));
 
     let refused = c1.start(&s1.token);
     refused.agent.wait_for_output("must enroll again");
