@@ -12,6 +12,9 @@ use lictor_tests::enrolled::{Machine, Node, Site};
 use lictor_tests::until;
 use lictor_tests::wait::until_within;
 
+/// The timeout of a wait that spans a renewal, whose backoff reaches a minute.
+const RENEWAL_TIMEOUT: Duration = Duration::from_mins(2);
+
 const NEW_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 
 /// Returns the command for an agent without configuration files.
@@ -28,12 +31,28 @@ fn kill(node: Node) -> Machine {
 }
 
 fn wait_for_write(node: &Node) {
-    until("a write succeeds", || (node.ask("PUT", "/v1/kv/a", "b").status == 200).then_some(()));
+    until_within(RENEWAL_TIMEOUT, "a write succeeds", || {
+        (node.ask("PUT", "/v1/kv/a", "b").status == 200).then_some(())
+    });
+}
+
+fn wait_for_log(node: &Node, text: &str) {
+    until_within(RENEWAL_TIMEOUT, &format!("the log contains {text:?}"), || {
+        node.agent.output().contains(text).then_some(())
+    });
+}
+
+/// Repeats `start` until an agent prints `text` before it serves HTTP. A starting agent asks the servers about its
+/// identity for only five seconds, which a busy machine can exceed.
+fn start_until_printed(text: &str, mut start: impl FnMut() -> Node) -> Node {
+    until_within(RENEWAL_TIMEOUT, &format!("a start prints {text:?}"), || {
+        Some(start()).filter(|node| node.agent.output().contains(text))
+    })
 }
 
 fn wait_for_member(asked: &Node, name: &str, status: &str) {
     // A client agent that meets only an outdated server must first see that server fail.
-    until_within(Duration::from_mins(2), &format!("{name} is {status}"), || {
+    until_within(RENEWAL_TIMEOUT, &format!("{name} is {status}"), || {
         let members = asked.run(&["members"]).stdout;
         members.lines().any(|line| line.starts_with(name) && line.contains(status)).then_some(())
     });
@@ -75,7 +94,7 @@ fn expire(machine: &Machine, server: &Machine) {
 }
 
 fn wait_for_full_lifetime(machine: &Machine) {
-    until(&format!("{} has a certificate for days", machine.name), || {
+    until_within(RENEWAL_TIMEOUT, &format!("{} has a certificate for days", machine.name), || {
         let credentials = Folder::new(&machine.data_dir()).load().unwrap()?;
         (credentials.time_left() > Duration::from_hours(6 * 24)).then_some(())
     });
@@ -166,9 +185,12 @@ fn forgotten_agent_says_so_and_enrolls_again_with_its_services() {
     until("status warns", || s1.run(&["status"]).stdout.contains("must enroll again").then_some(()));
     drop(refused);
 
-    let c1 = c1.start_by(bare_agent(&c1, &s1.join_token(&[])), &s1.token);
-    c1.agent.wait_for_output("Enrolled c1 as a client agent");
-    until("the service is in the catalog", || {
+    // The agent enrolls before its start, or in the background if the servers answer late.
+    let _c1 = c1.start_by(bare_agent(&c1, &s1.join_token(&[])), &s1.token);
+    until_within(RENEWAL_TIMEOUT, "the record is back", || {
+        s1.run(&["join-token", "machines"]).success().contains("\nc1 ").then_some(())
+    });
+    until_within(RENEWAL_TIMEOUT, "the service is in the catalog", || {
         let instances = s1.ask("GET", "/v1/catalog/service/web", "").json();
         (instances[0]["Node"] == "c1").then_some(())
     });
@@ -198,7 +220,7 @@ fn client_agent_rejoins_after_the_first_server_is_replaced() {
 }
 
 fn wait_for_refusal(node: &Node) {
-    until("the readiness probe names the refusal", || {
+    until_within(RENEWAL_TIMEOUT, "the readiness probe names the refusal", || {
         let ready = node.run(&["ready"]);
         (!ready.is_success && ready.failure().contains("must enroll again")).then_some(())
     });
@@ -221,7 +243,7 @@ fn stale_server_does_not_hide_a_missed_rotation() {
     command.env("LICTOR_JOIN_TOKEN_FILE", &token_file);
     let node = c1.start_by(command, &s1.token);
     wait_for_refusal(&node);
-    node.agent.wait_for_output("has missed a CA rotation");
+    wait_for_log(&node, "has missed a CA rotation");
 
     fs::write(&token_file, s1.join_token(&[])).unwrap();
     node.run(&["ready", "-wait=2m"]).success();
@@ -255,6 +277,15 @@ fn remember(machine: &Machine, server: &Node) {
     folder.save(&credentials).unwrap();
 }
 
+/// Makes a stopped machine remember only the address of `server`, as if a cluster had been rebuilt there.
+fn remember_only(machine: &Machine, server: &Node) {
+    let folder = Folder::new(&machine.data_dir());
+    let mut credentials = folder.load().unwrap().unwrap();
+    credentials.servers = vec![(server.machine.ip, 8300).into()];
+    credentials.gossip_addresses = vec![(server.machine.ip, 8301).into()];
+    folder.save(&credentials).unwrap();
+}
+
 #[test]
 fn foreign_join_token_moves_no_server_with_a_log() {
     let site = Site::new();
@@ -264,8 +295,8 @@ fn foreign_join_token_moves_no_server_with_a_log() {
     let s1 = kill(s1);
     let before = authorities(&s1);
 
-    let node = s1.start_by(bare_agent(&s1, &join_token), &token);
-    node.agent.wait_for_output("run `lictor enroll`, which sets the log aside");
+    let objection = "run `lictor enroll`, which sets the log aside";
+    let node = start_until_printed(objection, || s1.start_by(bare_agent(&s1, &join_token), &token));
     wait_for_write(&node);
     drop(node);
     assert_eq!(authorities(&s1), before);
@@ -281,14 +312,18 @@ fn foreign_join_token_moves_no_server_with_a_log() {
 fn foreign_join_token_moves_a_server_without_a_log_which_keeps_its_ca_key() {
     let site = Site::new();
     let [s1, other] = ["s1", "other"].map(|name| site.found(name));
-    let s2 = site.machine("s2");
-    s2.enroll(&s1.join_token(&["-server"]), &[]).success();
-    let (_, key_file) = Folder::new(&s2.data_dir()).ca_key_files(&authorities(&s2)[0]);
-    let key = fs::read(&key_file).unwrap();
-    drop(s1);
-    remember(&s2, &other);
+    let (_, original) = Folder::new(&s1.machine.data_dir()).ca_key_files(&authorities(&s1.machine)[0]);
+    let key = fs::read(original).unwrap();
 
-    let _node = s2.start_by(bare_agent(&s2, &other.join_token(&["-server"])), &other.token);
+    // Each attempt needs a new machine, because a server that has run may have a log.
+    let node = start_until_printed("Enrolled s2 as a server", || {
+        let s2 = site.machine("s2");
+        s2.enroll(&s1.join_token(&["-server"]), &[]).success();
+        remember_only(&s2, &other);
+        s2.start_by(bare_agent(&s2, &other.join_token(&["-server"])), &other.token)
+    });
+    let s2 = kill(node);
+    let (_, key_file) = Folder::new(&s2.data_dir()).ca_key_files(&authorities(&s1.machine)[0]);
     assert_eq!(authorities(&s2), authorities(&other.machine));
     assert!(!key_file.exists());
     assert_eq!(fs::read(s2.data_dir().join("identity/former").join(key_file.file_name().unwrap())).unwrap(), key);
@@ -303,15 +338,15 @@ fn foreign_join_token_moves_no_client_agent_whose_servers_are_only_down() {
     let join_token = other.join_token(&[]);
     let s1 = kill(s1);
 
-    let node = c1.start_by(bare_agent(&c1, &join_token), &other.token);
-    node.agent.wait_for_output("own servers may only be down");
-    node.agent.wait_for_output("cannot renew the credentials, and will retry");
+    let start = || c1.start_by(bare_agent(&c1, &join_token), &other.token);
+    let node = start_until_printed("own servers may only be down", start);
+    wait_for_log(&node, "cannot renew the credentials, and will retry");
     drop(node);
     assert_eq!(authorities(&c1), authorities(&s1));
 
     // A cluster that was rebuilt at a known address takes the agent over.
-    remember(&c1, &other);
-    wait_for_write(&c1.start_by(bare_agent(&c1, &join_token), &other.token));
+    remember_only(&c1, &other);
+    wait_for_write(&start());
 }
 
 #[test]
@@ -329,7 +364,7 @@ fn foreign_ca_at_a_remembered_address_does_not_stop_expired_servers() {
     let before = authorities(&machines[0]);
     let first = machines[0].start_by(bare_agent(&machines[0], &other.join_token(&["-server"])), &token);
     first.agent.wait_for_output("has signed a short-lived certificate");
-    first.agent.wait_for_output("Enrolling with the join token has failed: the join token pins a CA");
+    wait_for_log(&first, "Enrolling with the join token has failed: the join token pins a CA");
     let _others = [1, 2].map(|index| start_again(&machines[index], &token));
     wait_for_write(&first);
     machines.iter().for_each(wait_for_full_lifetime);

@@ -32,7 +32,8 @@ systemctl() {
 /// The agent's configuration in the package.
 const PACKAGED: &str = include_str!("../../../../cli/packaging/agent.hcl");
 
-/// The commands that an operator repeats until the cluster has settled. Any other command gets one attempt.
+/// The commands that an operator repeats until the cluster has settled. `lictor keyring` is repeated until it
+/// succeeds. Any other command gets one attempt.
 const REPEATED: [&str; 5] =
     ["lictor status", "lictor tls status", "lictor members", "lictor kv get", "lictor acl set-agent-token"];
 
@@ -134,7 +135,10 @@ export PATH=$PWD/bin:$PATH CONSUL_HTTP_ADDR={address}
         assert!(!command.contains(" /") && !command.contains("=/"), "{command} leaves the test's directory");
         let commands = format!("{command} || echo \"failed with status $?\"");
         let example = Example { commands: &commands, output: &relative(output) };
-        if REPEATED.iter().any(|start| command.starts_with(start)) {
+        if command.starts_with("lictor keyring") {
+            // A member that answers late fails the command, and the manual's ellipsis would match that failure.
+            self.retry(&command);
+        } else if REPEATED.iter().any(|start| command.starts_with(start)) {
             self.runner.poll(&example);
         } else {
             let printed = self.runner.run(&example);
