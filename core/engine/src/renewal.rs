@@ -95,13 +95,15 @@ pub enum Outcome {
 pub enum Evidence {
     /// The leader has answered, through a verified server, that it does not know the machine.
     UnknownMachine,
-    /// A known server address presents another CA, and the cluster's own gossip is a whole rotation ahead.
+    /// The cluster's own gossip is a whole rotation ahead, and at least as many known hosts present another CA as a
+    /// trusted one.
     MissedRotation,
-    /// More known servers present another CA than a trusted one. Nothing authenticates this: the servers may only be
-    /// down, and their addresses may have been reused.
+    /// A majority of the known hosts presents another CA, and no host a trusted one. The cluster was probably rebuilt,
+    /// but nothing authenticates this.
+    OtherCaMajority,
+    /// More hosts present another CA than a trusted one. The servers may only be down, and an address may have been
+    /// reused.
     OtherCa,
-    /// The known servers are silent, and only an address in the join token presents another CA.
-    OtherCaElsewhere,
 }
 
 impl Evidence {
@@ -129,6 +131,8 @@ impl Evidence {
 /// the machine's outdated CA, so one server with a trusted CA does not show that the machine's identity is still good.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
+    /// The number of other hosts that the machine knows as servers, including the silent ones.
+    pub known: usize,
     /// The number of other hosts that have proved a trusted CA.
     pub trusted_ca: usize,
     /// The number of known hosts that have presented another CA.
@@ -143,12 +147,13 @@ impl Tally {
     /// Returns the sign that the machine must enroll again, if there is one.
     #[must_use]
     pub const fn evidence(self) -> Option<Evidence> {
-        if self.other_ca > 0 && self.generations_behind >= ROTATION_STEPS {
+        let is_rotation_ahead = self.generations_behind >= ROTATION_STEPS;
+        if is_rotation_ahead && self.other_ca > 0 && self.other_ca >= self.trusted_ca {
             Some(Evidence::MissedRotation)
-        } else if self.other_ca > self.trusted_ca {
+        } else if self.trusted_ca == 0 && self.other_ca * 2 > self.known {
+            Some(Evidence::OtherCaMajority)
+        } else if self.other_ca > self.trusted_ca || (self.has_other_ca_elsewhere && self.trusted_ca == 0) {
             Some(Evidence::OtherCa)
-        } else if self.has_other_ca_elsewhere && self.trusted_ca == 0 {
-            Some(Evidence::OtherCaElsewhere)
         } else {
             None
         }
@@ -225,7 +230,7 @@ impl Reenrollment {
             Ok(())
         } else if self.has_log {
             Err(Objection::HasLog)
-        } else if matches!(self.evidence, Evidence::OtherCaElsewhere) && !self.time_left.is_zero() {
+        } else if matches!(self.evidence, Evidence::OtherCa) && !self.time_left.is_zero() {
             Err(Objection::MayBeOutage)
         } else {
             Ok(())
@@ -621,28 +626,44 @@ mod tests {
 
     #[test]
     fn unknown_pin_moves_neither_a_log_nor_a_working_identity() {
-        use Evidence::{OtherCa, OtherCaElsewhere, UnknownMachine};
+        use Evidence::{MissedRotation, OtherCa, OtherCaMajority, UnknownMachine};
         let client = |evidence| Reenrollment { evidence, trusts_pin: false, has_log: false, time_left: LIFETIME };
-        for evidence in [UnknownMachine, OtherCa, OtherCaElsewhere] {
+        for evidence in [UnknownMachine, MissedRotation, OtherCaMajority, OtherCa] {
             let expired = Reenrollment { time_left: Duration::ZERO, ..client(evidence) };
             assert_eq!(expired.check(), Ok(()));
             assert_eq!(Reenrollment { has_log: true, ..expired }.check(), Err(Objection::HasLog));
             assert_eq!(Reenrollment { has_log: true, trusts_pin: true, ..client(evidence) }.check(), Ok(()));
         }
         assert_eq!(client(UnknownMachine).check(), Ok(()));
-        assert_eq!(client(OtherCa).check(), Ok(()));
-        assert_eq!(client(OtherCaElsewhere).check(), Err(Objection::MayBeOutage));
+        assert_eq!(client(MissedRotation).check(), Ok(()));
+        assert_eq!(client(OtherCaMajority).check(), Ok(()));
+        assert_eq!(client(OtherCa).check(), Err(Objection::MayBeOutage));
     }
 
     #[test]
     fn stale_server_hides_no_rotation_and_an_outage_shows_none() {
         let evidence = |trusted_ca, other_ca, generations_behind| {
-            Tally { trusted_ca, other_ca, generations_behind, has_other_ca_elsewhere: false }.evidence()
+            Tally { known: 3, trusted_ca, other_ca, generations_behind, has_other_ca_elsewhere: false }.evidence()
         };
         assert_eq!(evidence(1, 1, 3), Some(Evidence::MissedRotation));
         assert_eq!(evidence(1, 2, 0), Some(Evidence::OtherCa));
         assert_eq!(evidence(1, 1, 2), None);
         assert_eq!(evidence(0, 0, 3), None);
+        assert_eq!(evidence(2, 1, 3), None, "one forged server must not outvote two verified ones");
+    }
+
+    #[test]
+    fn silent_hosts_count_against_a_rebuilt_cluster() {
+        let evidence =
+            |known, trusted_ca, other_ca| Tally { known, trusted_ca, other_ca, ..Tally::default() }.evidence();
+        assert_eq!(evidence(1, 0, 1), Some(Evidence::OtherCaMajority));
+        assert_eq!(evidence(3, 0, 2), Some(Evidence::OtherCaMajority));
+        assert_eq!(evidence(2, 0, 1), Some(Evidence::OtherCa));
+        assert_eq!(evidence(3, 1, 2), Some(Evidence::OtherCa));
+
+        let elsewhere = Tally { has_other_ca_elsewhere: true, ..Tally::default() };
+        assert_eq!(elsewhere.evidence(), Some(Evidence::OtherCa));
+        assert_eq!(Tally { known: 1, trusted_ca: 1, ..elsewhere }.evidence(), None);
     }
 
     #[test]
@@ -652,7 +673,7 @@ mod tests {
             assert_eq!(refused.followed_by(Unconfirmed).readiness(Ok(()), SECOND), Err(NotReady::MustEnroll));
             assert_eq!(refused.followed_by(Granted).readiness(Ok(()), SECOND), Ok(()));
         }
-        for suspected in [Evidence::OtherCa, Evidence::OtherCaElsewhere].map(Refused) {
+        for suspected in [Evidence::OtherCaMajority, Evidence::OtherCa].map(Refused) {
             assert_eq!(suspected.readiness(Ok(()), SECOND), Ok(()));
             assert_eq!(suspected.readiness(Err(NotReady::NoServers), SECOND), Err(NotReady::MustEnroll));
             assert_eq!(suspected.followed_by(Unconfirmed), Unconfirmed);

@@ -158,6 +158,7 @@ impl Round<'_> {
         let advertised =
             self.agent.and_then(|agent| agent.view().renewal_servers().iter().map(|server| server.generation).max());
         let tally = Tally {
+            known: self.others.iter().map(|server| host(server)).collect::<BTreeSet<_>>().len(),
             trusted_ca: findings.trusted_ca.len(),
             other_ca: findings.other_ca.iter().copied().map(host).collect::<BTreeSet<_>>().len(),
             has_other_ca_elsewhere: findings.has_other_ca_elsewhere,

@@ -344,7 +344,14 @@ fn foreign_join_token_moves_no_client_agent_whose_servers_are_only_down() {
     drop(node);
     assert_eq!(authorities(&c1), authorities(&s1));
 
-    // A cluster that was rebuilt at a known address takes the agent over.
+    // One reused address is no majority.
+    remember(&c1, &other);
+    let node = start();
+    wait_for_log(&node, "Enrolling with the join token has failed: the join token pins a CA");
+    drop(node);
+    assert_eq!(authorities(&c1), authorities(&s1));
+
+    // A cluster that was rebuilt at the known addresses takes the agent over.
     remember_only(&c1, &other);
     wait_for_write(&start());
 }
