@@ -86,7 +86,7 @@ pub enum Outcome {
     Provisional,
     /// No server has answered, or the answer could not be stored.
     Failed,
-    /// The cluster does not know the machine, which must enroll again.
+    /// There is [evidence](Evidence) that the machine must enroll again.
     Refused,
 }
 
@@ -107,23 +107,19 @@ pub enum Evidence {
 }
 
 impl Evidence {
-    /// Returns whether the cluster itself has refused the machine. Only then does a server sign no
-    /// [stopgap](Held::needs_stopgap).
-    #[must_use]
-    pub const fn is_authenticated(self) -> bool {
-        matches!(self, Self::UnknownMachine)
-    }
-
     /// Returns whether an outage cannot explain the evidence.
     #[must_use]
     pub const fn is_conclusive(self) -> bool {
         matches!(self, Self::UnknownMachine | Self::MissedRotation)
     }
 
-    /// Returns the outcome for the schedule. Unauthenticated evidence does not delay further attempts.
+    /// Returns the outcome for the schedule. Refused machines back off, so that they leave a rebuilt cluster's entrance
+    /// to the machines that enroll. A server that [needs a stopgap](Held::needs_stopgap) does not back off for another
+    /// CA, because an election may be waiting for its certificate.
     #[must_use]
-    pub const fn outcome(self) -> Outcome {
-        if self.is_authenticated() { Outcome::Refused } else { Outcome::Failed }
+    pub fn outcome(self, is_server: bool, held: Held) -> Outcome {
+        let is_urgent = is_server && held.needs_stopgap() && self != Self::UnknownMachine;
+        if is_urgent { Outcome::Failed } else { Outcome::Refused }
     }
 }
 
@@ -175,10 +171,18 @@ pub enum LastRenewal {
 }
 
 impl LastRenewal {
-    /// Returns the state after another renewal. Only a leader's grant ends a conclusive refusal.
+    /// Returns the state after another renewal. Only a leader's answer replaces a conclusive refusal.
     #[must_use]
     pub const fn followed_by(self, next: Self) -> Self {
-        if self.is_conclusive_refusal() && !matches!(next, Self::Granted) { self } else { next }
+        let is_from_leader = matches!(next, Self::Granted | Self::Refused(Evidence::UnknownMachine));
+        if self.is_conclusive_refusal() && !is_from_leader { self } else { next }
+    }
+
+    /// Returns whether a server may sign its own certificate, as a [stopgap](Held::needs_stopgap) or as a provisional
+    /// grant from its own store. Only a leader's refusal forbids that, because the other evidence can be forged.
+    #[must_use]
+    pub const fn allows_self_signing(self) -> bool {
+        !matches!(self, Self::Refused(Evidence::UnknownMachine))
     }
 
     /// Returns whether there is any sign that the agent must enroll again.
@@ -681,6 +685,42 @@ mod tests {
         assert_eq!(Unconfirmed.readiness(Ok(()), SECOND), Ok(()));
         assert_eq!(Pending.readiness(Ok(()), SECOND), Err(NotReady::FirstRenewal));
         assert_eq!(Pending.readiness(Ok(()), FIRST_RENEWAL_WAIT), Ok(()));
+    }
+
+    #[test]
+    fn refused_machine_backs_off_unless_it_is_a_server_without_a_certificate() {
+        let renewals_per_hour = |evidence: Evidence, is_server, time_left| {
+            let outcome = evidence.outcome(is_server, Held { generation: 1, time_left, is_refused: false });
+            let (mut schedule, mut rng) = renewed();
+            let mut renewals = 0;
+            for now in (0..3600).map(|second| Instant::ZERO + SECOND * second) {
+                schedule.observe(now, &Symptoms { is_cut_off: true, ..Symptoms::default() }, &mut rng);
+                if schedule.due() <= now {
+                    schedule.finish(now, outcome, &mut rng);
+                    renewals += 1;
+                }
+            }
+            renewals
+        };
+        for evidence in [Evidence::MissedRotation, Evidence::OtherCaMajority, Evidence::OtherCa] {
+            assert!(renewals_per_hour(evidence, false, Duration::ZERO) < 130);
+            assert!(renewals_per_hour(evidence, true, LIFETIME) < 130);
+            assert!(renewals_per_hour(evidence, true, Duration::ZERO) > 350);
+        }
+        assert!(renewals_per_hour(Evidence::UnknownMachine, true, Duration::ZERO) < 130);
+    }
+
+    #[test]
+    fn server_that_a_leader_has_refused_signs_nothing_until_a_grant() {
+        use LastRenewal::{Granted, Refused, Unconfirmed};
+        let missed = Refused(Evidence::MissedRotation);
+        assert!(missed.allows_self_signing());
+
+        let unknown = missed.followed_by(Refused(Evidence::UnknownMachine));
+        for next in [Unconfirmed, missed, Refused(Evidence::OtherCa)] {
+            assert!(!unknown.followed_by(next).allows_self_signing());
+        }
+        assert!(unknown.followed_by(Granted).allows_self_signing());
     }
 
     #[test]

@@ -120,8 +120,7 @@ impl Round<'_> {
                         break;
                     }
                 }
-                // A server that has missed a rotation still finds itself in its own outdated store.
-                Ok(_) if best.is_some() || (is_own && self.evidence(&findings).is_some()) => break,
+                Ok(_) if best.is_some() || (is_own && self.doubts_own_store(&findings)) => break,
                 Ok(issuance) => {
                     let answer = Answer { issuance, server: server.clone(), is_own };
                     if is_own || held.settles_for(answer.issuance.generation, self.is_cut_off) {
@@ -151,6 +150,12 @@ impl Round<'_> {
         let evidence = self.evidence(&findings);
         let answer = best.or_else(|| provisional.filter(|_| evidence.is_none()));
         answer.ok_or_else(|| Failure { evidence, why: findings.describe(evidence) })
+    }
+
+    /// Returns whether this server must ignore its own provisional grant. A server that was pruned or has missed a
+    /// rotation still finds itself in its outdated store.
+    fn doubts_own_store(&self, findings: &Findings<'_>) -> bool {
+        self.evidence(findings).is_some() || !self.identity.last_renewal().allows_self_signing()
     }
 
     fn evidence(&self, findings: &Findings<'_>) -> Option<Evidence> {

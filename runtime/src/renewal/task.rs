@@ -79,8 +79,6 @@ struct Progress {
     stored: Arc<Credentials>,
     /// Whether this server lacked the key of a CA after the last renewal.
     lacks_ca_key: bool,
-    /// The sign from the last renewal that the machine must enroll again.
-    evidence: Option<Evidence>,
     /// The earliest time for the next warning, or `None` while renewals succeed.
     next_warning: Option<Instant>,
 }
@@ -92,7 +90,7 @@ impl Renewer {
         let stored = self.identity.credentials();
         let schedule = Schedule::new(clock.now(), stored.generation);
         let rng = Rng::seeded(random_seed());
-        let mut progress = Progress { schedule, rng, stored, lacks_ca_key: false, evidence: None, next_warning: None };
+        let mut progress = Progress { schedule, rng, stored, lacks_ca_key: false, next_warning: None };
         let mut next_token_check = Instant::now() + TOKEN_PERIOD;
         let mut lacks_token = false;
         let mut next_address_check = Instant::now();
@@ -193,7 +191,7 @@ impl Renewer {
         let result = if let Ok(result) = timeout(STOPGAP_AFTER, &mut asking).await {
             result
         } else {
-            self.sign_stopgap(progress.evidence).await;
+            self.sign_stopgap(None).await;
             asking.await
         };
         let answer = match result {
@@ -326,10 +324,13 @@ impl Renewer {
         Ok(())
     }
 
-    /// Lets a server sign a short-lived certificate for itself if it [needs one](Held::needs_stopgap).
+    /// Lets a server sign a short-lived certificate for itself if it [needs one](Held::needs_stopgap). `evidence`
+    /// is from the current round.
     async fn sign_stopgap(&self, evidence: Option<Evidence>) {
         let credentials = self.identity.credentials();
-        if !credentials.is_server || evidence.is_some_and(Evidence::is_authenticated) || !self.held().needs_stopgap() {
+        let current = evidence.map_or(LastRenewal::Unconfirmed, LastRenewal::Refused);
+        let is_allowed = self.identity.last_renewal().followed_by(current).allows_self_signing();
+        if !credentials.is_server || !is_allowed || !self.held().needs_stopgap() {
             return;
         }
         let signing = async {
@@ -359,7 +360,6 @@ impl Renewer {
 
     /// Publishes the result of a renewal for `lictor status`, and logs a lasting failure.
     fn conclude(&self, result: Result<Outcome, Failure>, progress: &mut Progress) -> Outcome {
-        progress.evidence = result.as_ref().err().and_then(|failure| failure.evidence);
         let (outcome, last, why) = match result {
             Ok(Outcome::Provisional) => {
                 (Outcome::Provisional, LastRenewal::Unconfirmed, "no leader answers".to_owned())
@@ -369,7 +369,9 @@ impl Renewer {
                 progress.next_warning = None;
                 return outcome;
             }
-            Err(Failure { evidence: Some(evidence), why }) => (evidence.outcome(), LastRenewal::Refused(evidence), why),
+            Err(Failure { evidence: Some(evidence), why }) => {
+                (evidence.outcome(progress.stored.is_server, self.held()), LastRenewal::Refused(evidence), why)
+            }
             Err(Failure { why, .. }) => (Outcome::Failed, LastRenewal::Unconfirmed, why),
         };
         let before = self.identity.last_renewal();
