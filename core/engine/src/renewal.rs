@@ -545,10 +545,15 @@ pub fn remembered_servers(current: &[SocketAddr], former: &[SocketAddr]) -> Vec<
 
 /// Returns the addresses to store if `stored` lacks one of the `live` ones. An agent that leaves forgets the members,
 /// so its next start depends on these addresses, and its next renewal may be days away.
+///
+/// The first stored address stays first. It is that of the last server that has passed on a leader's grant, whereas any
+/// holder of the gossip key can forge the `live` ones.
 #[must_use]
 pub fn updated_servers(live: impl Iterator<Item = SocketAddr>, stored: &[SocketAddr]) -> Option<Vec<SocketAddr>> {
-    let live: Vec<_> = live.take(MAX_SERVERS).collect();
-    live.iter().any(|address| !stored.contains(address)).then(|| remembered_servers(&live, stored))
+    let granter = stored.first().copied();
+    let others = live.filter(|address| Some(*address) != granter).take(MAX_SERVERS);
+    let current: Vec<_> = granter.into_iter().chain(others).collect();
+    current.iter().any(|address| !stored.contains(address)).then(|| remembered_servers(&current, stored))
 }
 
 #[cfg(test)]
@@ -728,10 +733,20 @@ mod tests {
         let address = |host| SocketAddr::from(([10, 0, 0, host], 8300));
         let stored = [1, 2].map(address);
         assert_eq!(updated_servers([2].map(address).into_iter(), &stored), None);
-        assert_eq!(updated_servers([2, 3].map(address).into_iter(), &stored), Some([2, 3, 1].map(address).into()));
+        assert_eq!(updated_servers([2, 3].map(address).into_iter(), &stored), Some([1, 2, 3].map(address).into()));
 
         let many = updated_servers((1..100).map(address), &stored).unwrap();
         assert_eq!(updated_servers((1..100).map(address), &many), None);
+    }
+
+    #[test]
+    fn forged_servers_do_not_displace_the_last_granter() {
+        let address = |host| SocketAddr::from(([10, 0, 0, host], 8300));
+        let mut stored = remembered_servers(&[2, 1].map(address), &[1, 3].map(address));
+        for forged in [100..150, 150..200] {
+            stored = updated_servers(forged.map(address), &stored).unwrap();
+            assert_eq!((stored[0], stored.len()), (address(2), 1 + MAX_SERVERS));
+        }
     }
 
     #[test]

@@ -278,6 +278,7 @@ impl Entrance {
         };
         let view = self.agent.view();
         let server = ServerState {
+            name: &view.config().name,
             datacenter: &self.datacenter,
             primary_datacenter: view.config().acl.datacenter.as_deref().unwrap_or(&self.datacenter),
             domain: &self.domain,

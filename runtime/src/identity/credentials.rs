@@ -46,7 +46,7 @@ pub struct Credentials {
     pub lan_keys: Vec<Key>,
     /// The keys of the WAN pool. The list is empty on a client agent.
     pub wan_keys: Vec<Key>,
-    /// The addresses of the servers' server ports.
+    /// The addresses of the servers' server ports. The first server has passed on the leader's last grant.
     pub servers: Vec<SocketAddr>,
     /// The addresses of the servers' LAN gossip ports.
     pub gossip_addresses: Vec<SocketAddr>,

@@ -423,6 +423,45 @@ fn adopt(held: &Credentials, offered: Credentials, adoption: Adoption) -> Creden
         next.authorities = offered.authorities;
         next.generation = offered.generation;
     }
-    next.servers = renewal::remembered_servers(&next.servers, &held.servers);
+    // A former cluster's servers would count as known hosts with another CA.
+    if next.authorities.iter().any(|authority| held.authorities.contains(authority)) {
+        next.servers = renewal::remembered_servers(&next.servers, &held.servers);
+    }
     next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn credentials(authorities: &[u8], host: u8) -> Credentials {
+        Credentials {
+            name: "c1".to_owned(),
+            is_server: false,
+            exec: false,
+            datacenter: "dc1".to_owned(),
+            primary_datacenter: "dc1".to_owned(),
+            domain: "consul".to_owned(),
+            chain: Vec::new(),
+            authorities: authorities.iter().map(|byte| vec![*byte]).collect(),
+            generation: 1,
+            agent_token: String::new(),
+            dns_token: String::new(),
+            lan_keys: Vec::new(),
+            wan_keys: Vec::new(),
+            servers: vec![([10, 0, 0, host], 8300).into()],
+            gossip_addresses: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn former_servers_stay_only_within_one_cluster() {
+        let held = credentials(&[1], 1);
+        let servers = |offered| {
+            let adoption = Adoption { certificate: true, authorities: true, tokens: true };
+            adopt(&held, offered, adoption).servers.iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(servers(credentials(&[2, 1], 2)), ["10.0.0.2:8300", "10.0.0.1:8300"]);
+        assert_eq!(servers(credentials(&[2], 2)), ["10.0.0.2:8300"]);
+    }
 }

@@ -34,6 +34,8 @@ impl fmt::Debug for CaKey {
 
 /// The answering server's own knowledge, from which [`Issuance::new`] selects what the machine may have.
 pub struct ServerState<'a> {
+    /// The server's node name.
+    pub name: &'a str,
     /// The datacenter's name.
     pub datacenter: &'a str,
     /// The primary datacenter's name.
@@ -89,7 +91,7 @@ pub struct Issuance {
     pub lan_keys: Vec<Vec<u8>>,
     /// The WAN keyring, with the primary key first. It is empty for a client agent.
     pub wan_keys: Vec<Vec<u8>>,
-    /// The addresses of the live servers' server ports, including the answering server's.
+    /// The addresses of the live servers' server ports, with the answering server's first.
     pub servers: Vec<SocketAddr>,
     /// The LAN gossip addresses of the same servers.
     pub gossip_addresses: Vec<SocketAddr>,
@@ -115,8 +117,11 @@ impl Issuance {
         let mut ca_keys = server.ca_keys;
         ca_keys.retain(|key| grant.includes_keys() && authorities.contains(&key.certificate));
 
-        let alive = server.members.iter().filter(|member| member.status == MemberStatus::Alive);
-        let (servers, gossip_addresses) = alive
+        // Forged members must not displace the only address that the machine has verified.
+        let own = server.members.iter().filter(|member| member.name == server.name);
+        let others = server.members.iter().filter(|member| member.name != server.name);
+        let (servers, gossip_addresses) = own
+            .chain(others.filter(|member| member.status == MemberStatus::Alive))
             .filter_map(|member| {
                 Some((server_address(member, server.datacenter)?, SocketAddr::new(member.address, member.port)))
             })
@@ -223,6 +228,10 @@ mod tests {
 
     /// Returns what a server issues that holds the keys of a trusted CA and of a proposed one.
     fn issue(role: Role, is_provisional: bool) -> Issuance {
+        issue_among(&[], role, is_provisional)
+    }
+
+    fn issue_among(members: &[Member], role: Role, is_provisional: bool) -> Issuance {
         let grant = Grant {
             name: "m1".to_owned(),
             role,
@@ -235,10 +244,11 @@ mod tests {
             is_provisional,
         };
         let server = ServerState {
+            name: "s99",
             datacenter: "dc1",
             primary_datacenter: "dc1",
             domain: "consul",
-            members: &[],
+            members,
             lan_keys: vec![vec![3]],
             wan_keys: vec![vec![4]],
             ca_keys: [1, 2].map(|byte| CaKey { certificate: vec![byte], key: vec![byte] }).into(),
@@ -254,6 +264,22 @@ mod tests {
         let client = issue(Role::Client, false);
         assert_eq!((client.ca_keys.len(), client.wan_keys.len(), client.lan_keys.len()), (0, 0, 1));
         assert!(!format!("{client:?}").contains("secret"));
+    }
+
+    #[test]
+    fn answering_server_comes_first_among_any_number_of_servers() {
+        let tags = [("role", "consul"), ("dc", "dc1"), ("port", "8300")];
+        let server = |host: u8| Member {
+            name: format!("s{host}"),
+            address: [10, 0, 0, host].into(),
+            port: 8301,
+            tags: tags.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            status: MemberStatus::Alive,
+        };
+        let issuance = issue_among(&(1..=99).map(server).collect::<Vec<_>>(), Role::Client, false);
+        assert_eq!(issuance.servers.len(), MAX_SERVERS);
+        assert_eq!(issuance.servers[0].to_string(), "10.0.0.99:8300");
+        assert_eq!(issuance.gossip_addresses[0].to_string(), "10.0.0.99:8301");
     }
 
     #[test]
