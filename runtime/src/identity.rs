@@ -93,8 +93,10 @@ impl Identity {
     /// Records in `inspection` whether renewals fail.
     pub fn inspect(&self, inspection: &mut Inspection) {
         let last = self.last_renewal();
-        inspection.must_enroll = last.is_refusal();
-        let time_left = (last == LastRenewal::Unconfirmed).then(|| self.credentials().time_left());
+        inspection.must_enroll = last.is_conclusive_refusal();
+        inspection.meets_other_ca = last.is_refusal() && !last.is_conclusive_refusal();
+        let is_unrenewed = last == LastRenewal::Unconfirmed || inspection.meets_other_ca;
+        let time_left = is_unrenewed.then(|| self.credentials().time_left());
         inspection.overdue = time_left.filter(|time_left| is_overdue(*time_left));
     }
 

@@ -200,10 +200,9 @@ impl LastRenewal {
     /// Checks whether an enrolled agent is ready. `in_cluster` is the readiness by the rules for all agents.
     ///
     /// # Errors
-    /// Fails if the agent must enroll again, and briefly during its first renewal. Evidence that an outage can explain
-    /// only replaces the reason of an agent that is not ready anyway.
+    /// Fails if the agent must certainly enroll again, and briefly during its first renewal.
     pub fn readiness(self, in_cluster: Result<(), NotReady>, uptime: Duration) -> Result<(), NotReady> {
-        if self.is_conclusive_refusal() || (self.is_refusal() && in_cluster.is_err()) {
+        if self.is_conclusive_refusal() {
             return Err(NotReady::MustEnroll);
         }
         in_cluster?;
@@ -684,7 +683,7 @@ mod tests {
         }
         for suspected in [Evidence::OtherCaMajority, Evidence::OtherCa].map(Refused) {
             assert_eq!(suspected.readiness(Ok(()), SECOND), Ok(()));
-            assert_eq!(suspected.readiness(Err(NotReady::NoServers), SECOND), Err(NotReady::MustEnroll));
+            assert_eq!(suspected.readiness(Err(NotReady::NoServers), SECOND), Err(NotReady::NoServers));
             assert_eq!(suspected.followed_by(Unconfirmed), Unconfirmed);
         }
         assert_eq!(Unconfirmed.readiness(Ok(()), SECOND), Ok(()));

@@ -386,15 +386,19 @@ impl Renewer {
         }
         *next_warning = now + WARNING_INTERVAL;
         if last.is_refusal() {
-            let condition = if last.is_conclusive_refusal() { "" } else { ", unless its servers are only down" };
             let alternative =
                 if progress.stored.is_server { "" } else { ", or restart it with one in LICTOR_JOIN_TOKEN" };
             // A server's refusal ends with the remedy, which this line has already given.
             let why = why.replace(". It must enroll again, with a new join token", "");
-            tracing::error!(
-                "enrollment: this agent must enroll again{condition}: stop it and run `lictor enroll` with a new join \
-                 token{alternative}. The renewal was refused: {why}"
-            );
+            let remedy = format!("stop it and run `lictor enroll` with a new join token{alternative}");
+            if last.is_conclusive_refusal() {
+                tracing::error!("enrollment: this agent must enroll again: {remedy}. The renewal was refused: {why}");
+            } else {
+                tracing::warn!(
+                    "enrollment: this agent must enroll again, unless its servers are only down: {remedy}. The renewal \
+                     has failed: {why}"
+                );
+            }
         } else {
             tracing::warn!("enrollment: cannot renew the credentials, and will retry: {why}");
         }

@@ -348,6 +348,8 @@ fn foreign_join_token_moves_no_client_agent_whose_servers_are_only_down() {
     remember(&c1, &other);
     let node = start();
     wait_for_log(&node, "Enrolling with the join token has failed: the join token pins a CA");
+    let reason = node.run(&["ready"]).failure();
+    assert!(!reason.contains("enroll again"), "{reason}");
     drop(node);
     assert_eq!(authorities(&c1), authorities(&s1));
 

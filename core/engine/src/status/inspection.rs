@@ -78,8 +78,10 @@ pub struct Inspection {
     pub unrenewed: Option<Duration>,
     /// The remaining validity of an enrolled agent's certificate, if its renewal is overdue and has failed.
     pub overdue: Option<Duration>,
-    /// Whether the cluster has refused to renew this agent's credentials.
+    /// Whether the cluster has conclusively refused to renew this agent's credentials.
     pub must_enroll: bool,
+    /// Whether this agent meets another CA at its servers' addresses, which an outage can explain too.
+    pub meets_other_ca: bool,
     /// Whether the audit log cannot be written.
     pub is_audit_failing: bool,
     /// Whether the audit log cannot be rotated.
@@ -115,6 +117,7 @@ impl Inspection {
             (self.refuses_peer, Level::Failing, Kind::PeerRefused),
             (self.unrenewed.is_some(), Level::failing_if(self.unrenewed == Some(Duration::ZERO)), Kind::AutoEncrypt),
             (self.must_enroll, Level::Failing, Kind::EnrollAgain),
+            (self.meets_other_ca, Level::Warning, Kind::EnrollAgain),
             (self.overdue.is_some(), Level::failing_if(self.overdue == Some(Duration::ZERO)), Kind::Renewal),
             (self.is_audit_failing, Level::Failing, Kind::Audit),
             (self.is_audit_rotation_failing, Level::Warning, Kind::AuditRotation),

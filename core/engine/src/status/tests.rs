@@ -144,3 +144,16 @@ fn ten_refused_agents_are_named_without_degrading_the_datacenter() {
     assert!(texts(&seen)[0].contains("of at least a, b, c, d, e, f, g, h, i, j and 2 more."));
     assert!(Verdict::new(3, 0, Writes::Working, 1, None, &seen.warnings()).is_healthy);
 }
+
+#[test]
+fn only_a_conclusive_refusal_to_renew_an_enrollment_is_failing() {
+    for (inspection, is_failing) in [
+        (Inspection { must_enroll: true, ..Inspection::default() }, true),
+        (Inspection { meets_other_ca: true, ..Inspection::default() }, false),
+    ] {
+        let mut seen = Observations::new(day(0));
+        seen.add_member("s1", true, &tags(&inspection, 100));
+        assert_eq!(headline(&seen.warnings()).is_some(), is_failing);
+        assert!(texts(&seen)[0].contains("must enroll again"), "{:?}", texts(&seen));
+    }
+}

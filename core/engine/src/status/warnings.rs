@@ -294,6 +294,10 @@ impl Condition {
                 )
             }
             Kind::AutoEncrypt => format!("No server issues a certificate to {who}. The log there gives the reason."),
+            Kind::EnrollAgain if self.level == Level::Warning => format!(
+                "No leader answers {who}, and a server's address presents another CA. Unless the servers are only \
+                 down, the agent must enroll again. The log there names the address."
+            ),
             Kind::EnrollAgain => format!(
                 "The cluster refuses the identity of {who}, which must enroll again. Stop the agent, and run \
                  `lictor enroll` with a new join token."
