@@ -46,6 +46,9 @@ const GOSSIP_GRACE: Duration = Duration::from_secs(2);
 /// How long an agent that starts is not ready while it does not know whether the cluster accepts it.
 const FIRST_RENEWAL_WAIT: Duration = Duration::from_secs(10);
 
+/// The shortest time between two enrollments of a running agent.
+const REENROLLMENT_INTERVAL: Duration = Duration::from_hours(1);
+
 /// The number of generations in one CA rotation.
 const ROTATION_STEPS: u64 = 3;
 
@@ -221,15 +224,20 @@ pub struct Reenrollment {
     pub has_log: bool,
     /// The certificate's remaining validity.
     pub time_left: Duration,
+    /// The time since the running agent has last enrolled again, if it has.
+    pub since_last: Option<Duration>,
 }
 
 impl Reenrollment {
     /// Checks that the agent may use its join token.
     ///
     /// # Errors
-    /// Fails if the join token may take a raft log or a working identity to another cluster.
-    pub const fn check(self) -> Result<(), Objection> {
-        if self.trusts_pin {
+    /// Fails if the join token may take a raft log or a working identity to another cluster, or if the agent has
+    /// enrolled again within the last hour.
+    pub fn check(self) -> Result<(), Objection> {
+        if self.since_last.is_some_and(|elapsed| elapsed < REENROLLMENT_INTERVAL) {
+            Err(Objection::TooSoon)
+        } else if self.trusts_pin {
             Ok(())
         } else if self.has_log {
             Err(Objection::HasLog)
@@ -241,7 +249,7 @@ impl Reenrollment {
     }
 }
 
-/// The reason why an agent does not use a join token that pins an unknown CA.
+/// The reason why an agent does not use its join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Objection {
     /// Servers that keep a former cluster's log could form a second quorum.
@@ -256,6 +264,12 @@ pub enum Objection {
          join the token's cluster, stop the agent and run `lictor enroll`. Otherwise remove the join token"
     )]
     MayBeOutage,
+    /// Two machines with one name that cannot gossip would replace each other until the join token is used up.
+    #[error(
+        "this agent has already enrolled again within the last hour, and waits for that hour to end. Check whether \
+         another machine has the same node name"
+    )]
+    TooSoon,
 }
 
 /// The time of an enrolled agent's next renewal.
@@ -635,7 +649,13 @@ mod tests {
     #[test]
     fn unknown_pin_moves_neither_a_log_nor_a_working_identity() {
         use Evidence::{MissedRotation, OtherCa, OtherCaMajority, UnknownMachine};
-        let client = |evidence| Reenrollment { evidence, trusts_pin: false, has_log: false, time_left: LIFETIME };
+        let client = |evidence| Reenrollment {
+            evidence,
+            trusts_pin: false,
+            has_log: false,
+            time_left: LIFETIME,
+            since_last: None,
+        };
         for evidence in [UnknownMachine, MissedRotation, OtherCaMajority, OtherCa] {
             let expired = Reenrollment { time_left: Duration::ZERO, ..client(evidence) };
             assert_eq!(expired.check(), Ok(()));
@@ -646,6 +666,17 @@ mod tests {
         assert_eq!(client(MissedRotation).check(), Ok(()));
         assert_eq!(client(OtherCaMajority).check(), Ok(()));
         assert_eq!(client(OtherCa).check(), Err(Objection::MayBeOutage));
+    }
+
+    #[test]
+    fn running_agent_enrolls_again_once_an_hour() {
+        let check = |since_last| {
+            let evidence = Evidence::UnknownMachine;
+            Reenrollment { evidence, trusts_pin: true, has_log: false, time_left: LIFETIME, since_last }.check()
+        };
+        assert_eq!(check(None), Ok(()));
+        assert_eq!(check(Some(Duration::from_mins(59))), Err(Objection::TooSoon));
+        assert_eq!(check(Some(Duration::from_hours(1))), Ok(()));
     }
 
     #[test]

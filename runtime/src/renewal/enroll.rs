@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use lictor_core::enrollment::{Issuance, JoinToken};
 use lictor_core::recovery::bootstrap;
@@ -113,9 +114,10 @@ pub(super) fn check_reenrollment(
     token: &JoinToken,
     evidence: Evidence,
     has_log: bool,
+    since_last: Option<Duration>,
 ) -> Result<(), Objection> {
     let trusts_pin = storage::fingerprints(credentials).contains(&token.pin);
-    Reenrollment { evidence, trusts_pin, has_log, time_left: credentials.time_left() }.check()
+    Reenrollment { evidence, trusts_pin, has_log, time_left: credentials.time_left(), since_last }.check()
 }
 
 /// Asks whether the cluster still knows a machine whose agent is not running. Returns the reason if it does not. Also
@@ -137,7 +139,7 @@ pub async fn refusal(identity: &Identity, token: &JoinToken) -> Option<Refusal> 
         addresses: &[],
     };
     let failure = round.ask().await.err()?;
-    let objection = check_reenrollment(&credentials, token, failure.evidence?, has_log).err();
+    let objection = check_reenrollment(&credentials, token, failure.evidence?, has_log, None).err();
     Some(Refusal { why: failure.why, objection })
 }
 

@@ -79,6 +79,8 @@ struct Progress {
     stored: Arc<Credentials>,
     /// Whether this server lacked the key of a CA after the last renewal.
     lacks_ca_key: bool,
+    /// The time at which the task has last enrolled the agent again.
+    enrolled_at: Option<Instant>,
     /// The earliest time for the next warning, or `None` while renewals succeed.
     next_warning: Option<Instant>,
 }
@@ -90,7 +92,8 @@ impl Renewer {
         let stored = self.identity.credentials();
         let schedule = Schedule::new(clock.now(), stored.generation);
         let rng = Rng::seeded(random_seed());
-        let mut progress = Progress { schedule, rng, stored, lacks_ca_key: false, next_warning: None };
+        let mut progress =
+            Progress { schedule, rng, stored, lacks_ca_key: false, enrolled_at: None, next_warning: None };
         let mut next_token_check = Instant::now() + TOKEN_PERIOD;
         let mut lacks_token = false;
         let mut next_address_check = Instant::now();
@@ -198,7 +201,7 @@ impl Renewer {
             Ok(answer) => answer,
             Err(failure) => {
                 self.sign_stopgap(failure.evidence).await;
-                self.enroll_again(failure).await?
+                self.enroll_again(failure, progress).await?
             }
         };
 
@@ -254,7 +257,7 @@ impl Renewer {
     }
 
     /// Enrolls the agent with its join token. Returns the failure if it is no refusal, or if there is no join token.
-    async fn enroll_again(&self, refusal: Failure) -> Result<Answer, Failure> {
+    async fn enroll_again(&self, refusal: Failure, progress: &mut Progress) -> Result<Answer, Failure> {
         let (Some(evidence), Some(source)) = (refusal.evidence, self.join_token.clone()) else { return Err(refusal) };
         let failed = |why: String| Failure {
             evidence: Some(evidence),
@@ -264,7 +267,9 @@ impl Renewer {
         let credentials = self.identity.credentials();
         // A running server may receive log entries at any moment.
         let has_log = credentials.is_server;
-        check_reenrollment(&credentials, &token, evidence, has_log).map_err(|why| failed(why.to_string()))?;
+        let since_last = progress.enrolled_at.map(|at| at.elapsed());
+        check_reenrollment(&credentials, &token, evidence, has_log, since_last)
+            .map_err(|why| failed(why.to_string()))?;
         if token.datacenter != credentials.datacenter || token.domain != credentials.domain {
             return Err(failed("the join token is for another datacenter or domain: restart the agent".to_owned()));
         }
@@ -280,6 +285,7 @@ impl Renewer {
             delete(&folder.data_dir().join(CLUSTER_FILE))
         });
         clearing.await?;
+        progress.enrolled_at = Some(Instant::now());
         tracing::info!("enrollment: enrolled again with the join token, because {}", refusal.why);
         let server = issuance.servers.first().map_or_default(ToString::to_string);
         Ok(Answer { issuance, server, is_own: false })

@@ -265,6 +265,29 @@ fn replaced_agent_is_never_ready() {
     wait_for_refusal(&node);
 }
 
+#[test]
+fn running_agent_that_is_forgotten_twice_uses_its_join_token_once() {
+    let site = Site::new();
+    let s1 = site.found("s1");
+    let join_token = s1.join_token(&["-uses=3"]);
+    let c1 = site.machine("c1");
+    let c1 = c1.start_by(bare_agent(&c1, &join_token), &s1.token);
+    c1.run(&["ready", "-wait=2m"]).success();
+
+    // A paused agent looks like one whose gossip is blocked.
+    for expected in ["enrolled again with the join token", "already enrolled again within the last hour"] {
+        wait_for_member(&s1, "c1", "alive");
+        c1.agent.signal(Signal::STOP);
+        wait_for_member(&s1, "c1", "failed");
+        s1.run(&["force-leave", "-prune", "c1"]).success();
+        until("the record is gone", || {
+            (!s1.run(&["join-token", "machines"]).success().contains("\nc1 ")).then_some(())
+        });
+        c1.agent.signal(Signal::CONT);
+        wait_for_log(&c1, expected);
+    }
+}
+
 fn authorities(machine: &Machine) -> Vec<Vec<u8>> {
     Folder::new(&machine.data_dir()).load().unwrap().unwrap().authorities
 }
