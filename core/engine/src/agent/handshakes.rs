@@ -46,8 +46,6 @@ impl Agent {
 
     /// Starts a survey of the members whose names begin with `prefix`.
     pub(super) fn begin_tls_survey(&mut self, ticket: Ticket, authority: &Authority, prefix: &str) -> Served {
-        // The caller of a survey may have hung up.
-        self.diagnosis.surveys.retain(|ticket, _| self.calls.get(*ticket).is_some());
         if self.diagnosis.surveys.len() >= MAX_SURVEYS {
             return Served::Now(Err(Error::Busy { what: Busy::OpenCalls, limit: MAX_SURVEYS as u64 }));
         }
@@ -73,7 +71,10 @@ impl Agent {
         };
         survey.handle_findings(id, findings);
         if self.calls.get(ticket).is_none() {
-            self.diagnosis.surveys.remove(&ticket);
+            // The caller has hung up. The survey starts nothing more, but counts until its handshakes have ended.
+            if survey.is_idle() {
+                self.diagnosis.surveys.remove(&ticket);
+            }
         } else if let Some(reply) = self.poll_tls_survey(ticket) {
             self.calls.reply(ticket, reply);
         }

@@ -7,6 +7,7 @@ mod draining;
 pub(super) mod driver;
 mod enrollment;
 mod forced_members;
+mod handshakes;
 mod machines;
 mod offloading;
 mod small_disks;

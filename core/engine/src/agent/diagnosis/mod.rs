@@ -27,7 +27,7 @@ pub(super) struct Diagnosis {
     pub(super) refusals: refusals::Refusals,
     pub(super) server_ports: server_ports::ServerPorts,
     pub(super) wall_clock: wall_clock::WallClock,
-    /// The surveys of the open requests for the TLS status.
+    /// The surveys of the requests for the TLS status. Each has a running handshake, but its caller may have hung up.
     pub(super) surveys: BTreeMap<Ticket, tls_survey::Survey>,
     /// The ID of the last trial handshake.
     pub(super) last_handshake: u64,

@@ -41,6 +41,11 @@ impl Survey {
             }
             self.next += 1;
         }
+        self.is_idle()
+    }
+
+    /// Returns whether no handshake is running.
+    pub(in crate::agent) fn is_idle(&self) -> bool {
         self.running.is_empty()
     }
 
