@@ -187,7 +187,9 @@ fn load_with(paths: &[PathBuf], format: &str, data_dir: Option<String>) -> Resul
     let settings = &plan.core.settings;
     let is_alone = (settings.bootstrap || settings.bootstrap_expect == 1) && plan.core.gossip.retry_join.is_empty();
     let conditions = inspection.conditions().into_iter().chain(inspection.own_lockout(plan.core.server && !is_alone));
-    warnings.extend(conditions.map(|condition| condition.describe("this agent", inspection.time_of_day)));
+    let is_enrolled = plan.tls.is_enrolled;
+    warnings
+        .extend(conditions.map(|condition| condition.describe_for("this agent", is_enrolled, inspection.time_of_day)));
     Ok(Loaded { plan, cannot_start, warnings, certificate_faults })
 }
 

@@ -81,7 +81,7 @@ impl Inspector {
                 inspection.disk = disk;
                 let Some(conditions) = agent.report_inspection(inspection.clone()).await else { return };
                 let findings = Findings { inspection, conditions };
-                log(&findings, &mut logged);
+                log(&findings, agent.view().config().enrolled_key.is_some(), &mut logged);
                 log_datacenter_id(agent.view().identity().datacenter_id, &mut logged_id);
                 publish.send_replace(findings);
                 sleep(PERIOD).await;
@@ -132,12 +132,12 @@ fn log_datacenter_id(id: Option<Uuid>, logged: &mut Option<(Uuid, Instant)>) {
 }
 
 /// Logs a condition when it begins, when its certificate expires, and as a reminder.
-fn log(findings: &Findings, logged: &mut BTreeMap<(Condition, bool), Instant>) {
+fn log(findings: &Findings, is_enrolled: bool, logged: &mut BTreeMap<(Condition, bool), Instant>) {
     let now = findings.inspection.time_of_day;
     logged.retain(|(condition, _), at| findings.conditions.contains(condition) && at.elapsed() < REMINDER);
     for condition in findings.conditions.iter().filter(|condition| LOGGED.contains(&condition.kind)) {
         logged.entry((condition.clone(), condition.time_left(now) == Some(Duration::ZERO))).or_insert_with(|| {
-            warn!("agent: {}", condition.describe("this agent", now));
+            warn!("agent: {}", condition.describe_for("this agent", is_enrolled, now));
             Instant::now()
         });
     }

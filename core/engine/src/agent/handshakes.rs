@@ -7,6 +7,7 @@ use super::Agent;
 use super::action::Served;
 use super::context::Context;
 use super::diagnosis::tls_survey::{MAX_SURVEYS, Survey, TIMEOUT};
+use crate::api::enrollment::KEY_TAG;
 use crate::api::tls::{self, Findings, Report, Verdict};
 use crate::api::{Error, Reply, Response};
 use crate::error::Busy;
@@ -104,6 +105,8 @@ impl Agent {
         conditions.retain(|condition| condition.kind.concerns_peer_tls() && !has_failed);
 
         let time_of_day = self.cx.config.time_of_day(self.cx.now).unwrap_or_default();
+        let is_enrolled = member.tags.contains_key(KEY_TAG);
+        let describe = |condition: &Condition| condition.describe_for(member.name.as_str(), is_enrolled, time_of_day);
         let (verdict, reason) = if has_failed {
             (Verdict::NoAnswer, "the member has failed: start it, or remove it with `lictor force-leave`")
         } else {
@@ -118,7 +121,7 @@ impl Agent {
             trusted: Vec::new(),
             verdict,
             reason: reason.to_owned(),
-            warnings: conditions.iter().map(|it| it.describe(member.name.as_str(), time_of_day)).collect(),
+            warnings: conditions.iter().map(describe).collect(),
             has_urgent_warning: conditions.iter().any(|it| it.level == Level::Failing || it.kind == Kind::Lockout),
         }
     }

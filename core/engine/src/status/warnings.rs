@@ -209,11 +209,8 @@ impl Observations {
                 Kind::CatalogSync | Kind::HiddenServices => nodes.join(", "),
                 _ => first_names(&nodes),
             };
-            let text = if nodes.iter().all(|node| self.enrolled.contains(node)) {
-                condition.describe_enrolled(&who, self.time_of_day)
-            } else {
-                condition.describe(&who, self.time_of_day)
-            };
+            let are_enrolled = nodes.iter().all(|node| self.enrolled.contains(node));
+            let text = condition.describe_for(&who, are_enrolled, self.time_of_day);
             warnings.push(Warning { level: condition.level, kind: condition.kind, nodes, text });
         }
         if let Some(backups) = &self.backups {
@@ -391,6 +388,12 @@ impl Condition {
                 )
             }
         }
+    }
+
+    /// Describes the problem with the remedy that fits the source of the agents' certificates.
+    #[must_use]
+    pub fn describe_for(&self, who: &str, is_enrolled: bool, time_of_day: Duration) -> String {
+        if is_enrolled { self.describe_enrolled(who, time_of_day) } else { self.describe(who, time_of_day) }
     }
 
     /// Describes the problem of enrolled agents, whose certificates do not come from files.

@@ -18,8 +18,8 @@ const CA: &str = "consul-agent-ca.pem";
 const SERVER: &str = "dc1-server-consul-0";
 const CLIENT: &str = "dc1-client-consul-0";
 
-/// The end of every warning of a lockout.
-const REMEDY: &str = "correct ca_file or cert_file before you restart an agent";
+/// The start of the remedy in every warning of a lockout, on enrolled agents too.
+const REMEDY: &str = "Run `lictor tls status`, and ";
 
 /// Creates a CA with a server's and a client agent's certificate.
 fn authority() -> Authority {
@@ -262,6 +262,19 @@ fn rotation_of_an_enrolled_cluster_raises_no_warning() {
     for node in [s1, s2, c1] {
         assert!(!node.agent.output().contains(REMEDY), "{}", node.agent.output());
     }
+}
+
+#[test]
+fn enrolled_agent_is_not_told_to_replace_files() {
+    let site = Site::new();
+    let machine = site.machine("s1");
+    assert!(machine.command(&["tls", "ca", "create", "-days=20"]).output().unwrap().status.success());
+    machine.init(&[&format!("-ca-file={CA}"), "-ca-key-file=consul-agent-ca-key.pem"]).success();
+    let s1 = machine.start(&machine.management_token());
+
+    let remedy = "days. Run `lictor tls rotate-ca`.";
+    s1.agent.wait_for_output(remedy);
+    until("the TLS status names the remedy", || s1.run(&["tls", "status"]).stdout.contains(remedy).then_some(()));
 }
 
 #[test]
