@@ -90,7 +90,7 @@ impl Identity {
         *self.last_renewal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records in `inspection` whether renewals fail.
+    /// Records in `inspection` whether renewals fail, and whether a CA rotation is unfinished.
     pub fn inspect(&self, inspection: &mut Inspection) {
         let last = self.last_renewal();
         inspection.must_enroll = last.is_conclusive_refusal();
@@ -98,6 +98,7 @@ impl Identity {
         let is_unrenewed = last == LastRenewal::Unconfirmed || inspection.meets_other_ca;
         let time_left = is_unrenewed.then(|| self.credentials().time_left());
         inspection.overdue = time_left.filter(|time_left| is_overdue(*time_left));
+        inspection.is_rotating_ca = self.credentials().authorities.len() > 1;
     }
 
     pub(crate) const fn key(&self) -> &KeyPair {

@@ -182,8 +182,11 @@ fn machine_that_returns_before_the_last_step_stays_enrolled() {
     take_step(&s1, "issue");
     let c1 = c1.machine.start(&s1.token);
     wait_for_status(&s1, "c1", "alive");
+    let is_unfinished = || s1.run(&["tls", "status"]).stdout.contains("A CA rotation is unfinished");
+    until("the TLS status names the rotation", || is_unfinished().then_some(()));
 
     let continued = s1.run(&["tls", "rotate-ca"]).success();
+    until("the TLS status no longer names the rotation", || (!is_unfinished()).then_some(()));
     assert!(continued.contains("Step 2 of 3") && !continued.contains("enroll again"), "{continued}");
     assert_rotated(&s1, &old, &["c1", "s1"]);
     wait_for_write(&c1);

@@ -28,6 +28,7 @@ impl Agent {
 
         self.storage.handle_free_space(&self.cx, inspection.disk.map(|disk| disk.free_bytes));
 
+        self.diagnosis.is_rotating_ca = inspection.is_rotating_ca;
         let mut conditions = inspection.conditions();
         conditions.extend(self.lockout_conditions(inspection));
         // A cause that lies elsewhere could make all client agents gossip these conditions at once.

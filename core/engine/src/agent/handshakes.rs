@@ -19,6 +19,10 @@ use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
 use crate::status::{Condition, Inspection, Kind, Level};
 
+/// The note in the TLS status of an agent that trusts two CAs of an enrolled cluster.
+const UNFINISHED_ROTATION: &str =
+    "A CA rotation is unfinished. Unless `lictor tls rotate-ca` is still running, run it again.";
+
 impl Agent {
     /// Starts the handshakes that the lockout warning needs, and returns that warning.
     pub(super) fn lockout_conditions(&mut self, inspection: &Inspection) -> Vec<Condition> {
@@ -107,6 +111,7 @@ impl Agent {
         let time_of_day = self.cx.config.time_of_day(self.cx.now).unwrap_or_default();
         let is_enrolled = member.tags.contains_key(KEY_TAG);
         let describe = |condition: &Condition| condition.describe_for(member.name.as_str(), is_enrolled, time_of_day);
+        let rotation = (is_own && self.diagnosis.is_rotating_ca).then(|| UNFINISHED_ROTATION.to_owned());
         let (verdict, reason) = if has_failed {
             (Verdict::NoAnswer, "the member has failed: start it, or remove it with `lictor force-leave`")
         } else {
@@ -121,7 +126,7 @@ impl Agent {
             trusted: Vec::new(),
             verdict,
             reason: reason.to_owned(),
-            warnings: conditions.iter().map(describe).collect(),
+            warnings: conditions.iter().map(describe).chain(rotation).collect(),
             has_urgent_warning: conditions.iter().any(|it| it.level == Level::Failing || it.kind == Kind::Lockout),
         }
     }

@@ -82,6 +82,8 @@ pub struct Inspection {
     pub must_enroll: bool,
     /// Whether this agent meets another CA at its servers' addresses, which an outage can explain too.
     pub meets_other_ca: bool,
+    /// Whether this enrolled agent trusts two of its cluster's CAs, because a rotation is unfinished.
+    pub is_rotating_ca: bool,
     /// Whether the audit log cannot be written.
     pub is_audit_failing: bool,
     /// Whether the audit log cannot be rotated.

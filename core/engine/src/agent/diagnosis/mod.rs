@@ -29,6 +29,8 @@ pub(super) struct Diagnosis {
     pub(super) wall_clock: wall_clock::WallClock,
     /// The surveys of the requests for the TLS status. Each has a running handshake, but its caller may have hung up.
     pub(super) surveys: BTreeMap<Ticket, tls_survey::Survey>,
+    /// Whether the last inspection has shown an unfinished CA rotation.
+    pub(super) is_rotating_ca: bool,
     /// The ID of the last trial handshake.
     pub(super) last_handshake: u64,
     /// The index of the last log entry at the previous inspection. A follower that still lacks that entry is lagging.
