@@ -193,7 +193,8 @@ fn add_intermediate(authority: &Authority) {
 fn correct_replacement_with_an_intermediate_and_auto_encrypt_raises_no_warning() {
     let (old, new) = (authority(), authority());
     add_intermediate(&new);
-    let issuing = json!({ "auto_encrypt": { "allow_tls": true } });
+    // `validate` does not see the option that binds the agent to loopback.
+    let issuing = json!({ "auto_encrypt": { "allow_tls": true }, "serf_lan_allowed_cidrs": ["127.0.0.0/8"] });
     let s1 = Files::new(SERVER, &old, &[&old]).start("s1", None, &issuing);
     let s2 = Files::new(SERVER, &old, &[&old]).start("s2", Some(&s1), &issuing);
     let c1 = Files::new(CLIENT, &old, &[&old]).start("c1", Some(&s1), &Value::Null);
