@@ -16,6 +16,7 @@ use crate::identity::NotReady;
 #[doc(no_inline)]
 pub use crate::io::Update;
 use crate::peers::keyring;
+pub use crate::peers::pool_view::LiveServer;
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
 
@@ -490,17 +491,6 @@ impl Reach {
         let is_new_server = matches!(self.voters, Some(0));
         self.is_cut_off() && (live > self.live || is_new_server)
     }
-}
-
-/// A server that is alive in an enrolled agent's gossip.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LiveServer {
-    /// The address of the server port.
-    pub address: SocketAddr,
-    /// The LAN gossip address.
-    pub gossip_address: SocketAddr,
-    /// The advertised generation of the authorities, or 0.
-    pub generation: u64,
 }
 
 /// The sources from which an agent learns where to renew.

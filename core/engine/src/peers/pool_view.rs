@@ -1,6 +1,7 @@
 //! A read-only snapshot of the gossip pool for other threads, analogous to the store's [`View`](crate::view::View).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::api::agent::Member;
@@ -9,7 +10,6 @@ use crate::id::PeerId;
 use crate::identity::Identity;
 use crate::peers::floor::OldAgents;
 use crate::protocol::Protocol;
-use crate::renewal::LiveServer;
 use crate::time::Duration;
 use crate::trust::Trust;
 
@@ -18,6 +18,17 @@ pub(crate) const UNSEEN_GRACE: Duration = Duration::from_secs(35);
 
 /// A group of statistics, keyed by name.
 pub(crate) type Section = BTreeMap<String, String>;
+
+/// A server that is alive in an enrolled agent's gossip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LiveServer {
+    /// The address of the server port.
+    pub address: SocketAddr,
+    /// The LAN gossip address.
+    pub gossip_address: SocketAddr,
+    /// The advertised generation of the authorities, or 0.
+    pub generation: u64,
+}
 
 /// A shared, read-only snapshot of the gossip pool. It is replaced whenever its contents change.
 #[derive(Clone, Debug, PartialEq)]

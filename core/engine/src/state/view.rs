@@ -23,7 +23,7 @@ use crate::api::{
 };
 use crate::config::{BUILD_TAG, Config};
 use crate::id::{Index, PeerId};
-use crate::peers::pool_view::{PoolView, Section};
+use crate::peers::pool_view::{LiveServer, PoolView, Section};
 use crate::raft::{Configuration, Position, Raft, SnapshotMeta, Status};
 use crate::services::registrations::Counts;
 use crate::state::authorize;
@@ -104,7 +104,7 @@ impl View {
 
     /// Returns the live servers if this agent is enrolled, and otherwise none.
     #[must_use]
-    pub fn renewal_servers(&self) -> &[crate::renewal::LiveServer] {
+    pub fn renewal_servers(&self) -> &[LiveServer] {
         &self.pool_view.renewal_servers
     }
 

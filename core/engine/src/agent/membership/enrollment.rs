@@ -9,8 +9,8 @@ use crate::api::agent::MemberStatus;
 use crate::api::enrollment::{GENERATION_TAG, KEY_TAG, key_digest};
 use crate::case::same_name;
 use crate::gossip::Member;
+use crate::peers::pool_view::LiveServer;
 use crate::peers::server_info::is_server;
-use crate::renewal::LiveServer;
 use crate::time::Instant;
 
 impl Membership {
