@@ -186,7 +186,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("discovery", &["log_text"]),
     ("auto_encrypt", &["api", "config", "log_text", "server_info"]),
     ("enrollment", &["api", "auto_encrypt", "log_text"]),
-    ("renewal", &["api", "auto_encrypt", "config", "discovery", "enrollment", "io", "keyring", "pool_view"]),
+    (
+        "renewal",
+        &["api", "auto_encrypt", "config", "discovery", "enrollment", "identity", "io", "keyring", "pool_view"],
+    ),
     ("state_file", &["wire"]),
     ("keyring", &[]),
     ("api", &["acl", "hcl", "error", "jwt", "pattern", "spelling", "trust"]),
