@@ -49,7 +49,14 @@ impl Raft {
         self.advance_clock(now);
         self.term = meta.position.term;
         self.election_deadline = now;
+        self.began_with_snapshot = true;
         self.install(meta)
+    }
+
+    /// Returns whether a crash would still undo [`bootstrap_from_snapshot`](Self::bootstrap_from_snapshot).
+    #[must_use]
+    pub fn is_founding(&self) -> bool {
+        self.began_with_snapshot && !self.stable.is_anything_durable()
     }
 
     /// Appends the first entry. All bootstrapping servers append the same entry, so it is effectively committed.
@@ -97,6 +104,19 @@ mod tests {
         assert!(raft.poll_ready(WriteSeq(1)).write.is_some());
         assert_eq!(std::iter::from_fn(|| raft.poll_message()).count(), 2);
         assert!(!raft.bootstrap(now, members(&[1])), "only once");
+    }
+
+    #[test]
+    fn founder_has_no_state_until_its_first_write_is_durable() {
+        let mut raft = blank(1);
+        let position = crate::Position { index: Index(1), term: Term(1) };
+        let meta = SnapshotMeta { position, configuration: members(&[1, 2, 3]), configuration_index: Index(1) };
+        assert!(raft.bootstrap_from_snapshot(Instant::ZERO, &meta));
+        assert!(raft.poll_ready(WriteSeq(1)).write.is_some());
+        assert!(!raft.has_state());
+
+        raft.handle_persisted(Instant::ZERO, WriteSeq(1));
+        assert!(raft.has_state());
     }
 
     #[test]

@@ -266,6 +266,8 @@ pub struct Raft {
     /// Whether the application has reported that this server is unfit to lead.
     unfit_to_lead: bool,
     is_suspended: bool,
+    /// Whether this server has bootstrapped the cluster from a snapshot since its start.
+    began_with_snapshot: bool,
     probation: Option<Probation>,
     /// The highest commit index that a leader has reported.
     leader_commit: Index,
@@ -383,6 +385,7 @@ impl Raft {
             leader: None,
             unfit_to_lead: false,
             is_suspended: false,
+            began_with_snapshot: false,
             probation: None,
             leader_commit: Index(0),
             first_commit: Index(0),

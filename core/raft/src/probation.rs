@@ -78,10 +78,11 @@ impl Raft {
     }
 
     /// Returns whether this server has the cluster's state, although possibly an outdated one. A server that started
-    /// empty has the state once it has applied all entries that were committed when it first heard from a leader.
+    /// empty has the state once it has applied all entries that were committed when it first heard from a leader. A
+    /// founder's snapshot counts only once the founding is durable, because a later attempt may use another one.
     #[must_use]
     pub fn has_state(&self) -> bool {
-        self.probation.is_none() && self.log.applied() >= self.first_commit.max(Index(1))
+        self.probation.is_none() && !self.is_founding() && self.log.applied() >= self.first_commit.max(Index(1))
     }
 
     /// Returns the number of entries that a leader has reported as committed and that this server has not applied.

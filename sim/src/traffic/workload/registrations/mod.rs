@@ -32,6 +32,7 @@ use crate::world::kernel::plan::Plan;
 use crate::world::kernel::rng::{RngExt as _, Stream, stream};
 use crate::world::kernel::{Answer, Ask, OpenCall, World};
 use crate::world::stats::{Counts, counts};
+use crate::world::tally::exempts;
 use crate::{require, violation};
 use requests::Draw;
 
@@ -228,7 +229,10 @@ impl Traffic for RegistrationClients {
             _ => {}
         }
         *(if is_done { &mut self.calls.done } else { &mut self.calls.refused }) += 1;
-        if let Some(agent) = world.agent(call.host).filter(|_| turn.rng.one_in(4)) {
+        // A founder serves no read until its founding is durable.
+        if let Some(agent) = world.agent(call.host).filter(|_| turn.rng.one_in(4))
+            && !exempts("catalog/monotonic-index", agent.raft().is_founding())
+        {
             self.indexes.never_go_back(agent.store(), &world.hosts[0].config.name, &SERVICE_NAMES)?;
         }
         Ok(next)
