@@ -9,13 +9,17 @@ use std::{env, fs, io};
 /// Returns the path of the `lictor` binary.
 ///
 /// Cargo tells a test only about the binaries of the test's own package. This function therefore looks for the binary
-/// in the profile directory of the test executable.
+/// in the profile directory of the test executable. The variable `LICTOR_UNDER_TEST` selects another binary, for example
+/// to confirm that a new test fails on a release.
 ///
 /// # Panics
 /// Panics if the binary cannot be built.
 pub fn lictor() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
+        if let Some(other) = env::var_os("LICTOR_UNDER_TEST") {
+            return other.into();
+        }
         // target/<profile>/build/<package>/<hash>/out/<test>
         let test = env::current_exe().expect("a test knows its own path");
         let profile = test.ancestors().nth(5).expect("tests lie five levels below their profile");

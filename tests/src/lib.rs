@@ -6,6 +6,7 @@
 pub mod agent;
 pub mod binary;
 pub mod browser;
+pub mod cases;
 pub mod client;
 pub mod cluster;
 pub mod enrolled;
