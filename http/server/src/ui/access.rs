@@ -34,6 +34,8 @@ struct Summary {
     records: Records,
     id: Uuid,
     name: String,
+    /// The description of a role. Tokens and policies have theirs in `name` and `notes`.
+    description: String,
     /// What a token or role grants, one source of rules each, or the description of a policy.
     notes: Vec<String>,
 }
@@ -44,7 +46,10 @@ impl Summary {
     }
 
     fn is_found(&self, search: &Search) -> bool {
-        [&self.name, &self.id.to_string()].into_iter().chain(&self.notes).any(|text| search.matches(text))
+        [&self.name, &self.description, &self.id.to_string()]
+            .into_iter()
+            .chain(&self.notes)
+            .any(|text| search.matches(text))
     }
 
     const fn page(&self) -> Page {
@@ -83,7 +88,10 @@ fn listing(place: &Place, records: Records, found: &[Summary]) -> Content {
     let rows = html! {
         @for one in paged.rows {
             tr data-key=(one.id.to_string()) {
-                td.title { (link(&place.to(one.page()), &one.name)) }
+                td.title {
+                    (link(&place.to(one.page()), &one.name))
+                    @if !one.description.is_empty() { div.soft.whole.description { (name(&one.description)) } }
+                }
                 td.rest {
                     @for note in one.notes.iter().take(SHOWN_GRANTS) { div { (name(note)) } }
                     (more(one.notes.len(), SHOWN_GRANTS))
@@ -197,18 +205,26 @@ fn summaries(all: &acl::Records) -> Vec<Summary> {
             Kind::Client if !token.rules.trim().is_empty() => notes.push("legacy rules".to_owned()),
             Kind::Client => {}
         }
-        Summary { records: Records::Tokens, id: token.accessor(), name: name_of(token), notes }
+        Summary {
+            records: Records::Tokens,
+            id: token.accessor(),
+            name: name_of(token),
+            description: String::new(),
+            notes,
+        }
     };
     let of_policy = |policy: &Arc<Policy>| Summary {
         records: Records::Policies,
         id: policy.id,
         name: policy.name.clone(),
+        description: String::new(),
         notes: vec![policy.description.clone()],
     };
     let of_role = |role: &Role| Summary {
         records: Records::Roles,
         id: role.id,
         name: role.name.clone(),
+        description: role.description.clone(),
         notes: describe_grants(&role.grants),
     };
     let mut summaries: Vec<_> = match all {

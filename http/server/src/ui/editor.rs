@@ -105,8 +105,8 @@ fn check_json(text: &str) -> serde_json::Result<IgnoredAny> {
 pub(super) enum Hold {
     /// The user asked to see the changes first.
     Review,
-    /// The value is not valid JSON or YAML. Contains the syntax error.
-    InvalidSyntax(String),
+    /// The edit looks like a mistake, such as invalid JSON, but the user may insist. Contains the reason.
+    Doubtful(String),
     /// The check-and-set failed.
     Conflict,
     Failed(Failure),
@@ -123,7 +123,7 @@ impl Draft {
     pub(super) fn status(&self) -> StatusCode {
         match &self.hold {
             Hold::Review => StatusCode::OK,
-            Hold::InvalidSyntax(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            Hold::Doubtful(_) => StatusCode::UNPROCESSABLE_ENTITY,
             Hold::Conflict => StatusCode::CONFLICT,
             Hold::Failed(failure) => failure.status(),
         }
@@ -134,7 +134,7 @@ impl Draft {
     fn notice(&self, conflict: &Html) -> Html {
         match &self.hold {
             Hold::Review => html! {},
-            Hold::InvalidSyntax(why) => forms::unsaved(&forms::invalid(format!("the value is {why}"))),
+            Hold::Doubtful(why) => forms::unsaved(&forms::invalid(why)),
             Hold::Conflict => html! { p.notice.bad role="alert" { strong { "Not saved: " } (conflict) } },
             Hold::Failed(failure) => forms::unsaved(failure),
         }
@@ -165,7 +165,7 @@ pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Op
                 let changes = diff::render(stored, draft.edit.value().as_bytes(), ["Stored value", "Your value"]);
                 html! { h2 { "Changes that are not saved yet" } (changes) (for_draft(place, draft)) }
             }
-            Hold::InvalidSyntax(_) | Hold::Failed(_) => for_draft(place, draft),
+            Hold::Doubtful(_) | Hold::Failed(_) => for_draft(place, draft),
         },
         (None, None) => fresh(&Edit::default(), "Create"),
         (Some(entry), None) => match Edit::of(entry) {
@@ -231,7 +231,7 @@ impl Editor<'_> {
             div #outdated role="alert" {}
             div.buttons {
                 button.primary aria-keyshortcuts="Control+Enter" { (action) }
-                @if draft.is_some_and(|draft| matches!(draft.hold, Hold::InvalidSyntax(_))) {
+                @if draft.is_some_and(|draft| matches!(draft.hold, Hold::Doubtful(_))) {
                     button name="do" value="force" { "Save anyway" }
                 }
                 @if edit.index != Index(0) { button name="do" value="review" { "Show changes" } }

@@ -1,11 +1,14 @@
 //! Renders the key/value pages and handles their forms: the folder listing, the key editor and the form for a new key.
 
+mod delete_folder;
+mod deleted;
+mod export;
 mod history;
+mod import;
 mod listing;
-mod transfer;
 
 use lictor_api::{path, text};
-use lictor_core::api::kv::{self, Entry, Key, PutMode};
+use lictor_core::api::kv::{self, Entries, Entry, Key, PutMode};
 use lictor_core::api::{Consistency, Error, ReadOptions, Response};
 use lictor_core::duration;
 use lictor_core::id::Index;
@@ -18,10 +21,14 @@ use super::reader::{Failure, Reader, Visitor};
 use super::urls::{KeyTool, Page, Place};
 use super::widgets::{Content, Search, confirmed, count, fact, link, moment};
 use crate::response::Refusal;
-pub(super) use transfer::{IMPORT_NAME_BYTES, export};
+pub(super) use export::export;
+pub(super) use import::IMPORT_NAME_BYTES;
 
 /// The maximum number of folders in the breadcrumbs.
 const CRUMBS: usize = 16;
+
+/// The start of the confirmation for a change to a locked key.
+const LOCKED: &str = "This key is locked, and the lock's holder may depend on it.";
 
 /// Renders a folder's listing.
 pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key) -> Content {
@@ -30,7 +37,8 @@ pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key) -> Content {
         div.buttons.tools {
             a.button.primary href=(tool(KeyTool::New)) { "New key" }
             a.button href=(tool(KeyTool::Import)) { "Import" }
-            a.button #export href=(tool(KeyTool::Export)) download=(transfer::file_name(prefix)) { "Export" }
+            a.button #export href=(tool(KeyTool::Export)) download=(export::file_name(prefix)) { "Export" }
+            a.button href=(tool(KeyTool::Deleted)) { "Deleted keys" }
             @if !prefix.is_empty() { a.button href=(tool(KeyTool::Delete)) { "Delete folder…" } }
         }
         (listing::render(reader, prefix).await)
@@ -64,7 +72,7 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
                 (facts(reader, entry).await)
                 (tabs)
                 (editor::for_key(place, key, Some(entry), draft))
-                div.actions.last { (confirmed(place, "Delete this key", "Applications that read this key will no longer find it.", &fields)) }
+                div.actions.last { (confirmed(place, "Delete this key", &effect_of_deletion(entry), &fields)) }
             };
             Content::new(&text(key), &body)
         }
@@ -73,13 +81,25 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
     with_breadcrumbs(place, &folder_of(key), content)
 }
 
+fn effect_of_deletion(entry: &Entry) -> String {
+    let mut effect = match entry.session {
+        Some(_) => format!("{LOCKED} Deleting it breaks the lock, so another client can acquire it at once."),
+        None => "Applications that read this key will no longer find it.".to_owned(),
+    };
+    if entry.key.ends_with(b"/") {
+        effect.push_str(" The other keys in the folder remain.");
+    }
+    effect
+}
+
 /// Renders the page for a `KeyTool`, such as the import form or a key's history.
 pub(super) async fn tool(reader: &Reader<'_>, tool: KeyTool, name: &Key) -> Result<Content, Failure> {
     match tool {
         KeyTool::New => Ok(new_key(reader.place, name, None)),
-        KeyTool::Import => Ok(transfer::import_page(reader.place, name)),
+        KeyTool::Import => Ok(import::page(reader.place, name)),
         KeyTool::History => Ok(with_breadcrumbs(reader.place, &folder_of(name), history::page(reader, name).await?)),
-        KeyTool::Delete => transfer::delete_page(reader, name).await,
+        KeyTool::Delete => delete_folder::page(reader, name).await,
+        KeyTool::Deleted => Ok(with_breadcrumbs(reader.place, name, deleted::page(reader, name).await?)),
         // An export is a file download, which `export` handles before any page is rendered.
         KeyTool::Export => Ok(Content::missing("page")),
     }
@@ -131,10 +151,15 @@ async fn save(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Option
     } else {
         Ok(None)
     };
+    // The form for a new key begins with the folder's name. An empty key of that name marks the folder.
+    let is_unnamed = edit.index == Index(0) && key.ends_with(b"/") && !edit.text.is_empty();
     let hold = match (form.action(), error) {
         _ if key.is_empty() => Hold::Failed(forms::invalid("the key has no name")),
         ("review", _) => Hold::Review,
-        (_, Ok(Some(why))) => Hold::InvalidSyntax(why),
+        ("", _) if is_unnamed => {
+            Hold::Doubtful("the name ends with a slash, like a folder's: add the key's name".to_owned())
+        }
+        (_, Ok(Some(why))) => Hold::Doubtful(format!("the value is {why}")),
         (_, Err(())) => Hold::Failed(Failure::unavailable("the agent is too busy to check the value")),
         ("" | "force", _) => match put(visitor, key, &edit).await {
             Ok(true) => return Ok(None),
@@ -181,9 +206,17 @@ pub(super) async fn submit_tool(
 ) -> Result<Submitted, Refusal> {
     match tool {
         KeyTool::History => history::roll_back(visitor, name, form).await,
-        KeyTool::Import => transfer::import(visitor, name, form).await,
-        KeyTool::Delete if name.ends_with(b"/") => Ok(transfer::delete(visitor, name, form.number("seen")?).await),
+        KeyTool::Import => import::submit(visitor, name, form).await,
+        KeyTool::Delete if name.ends_with(b"/") => Ok(delete_folder::submit(visitor, name, form.number("seen")?).await),
         _ => Err(forms::malformed()),
+    }
+}
+
+/// Reads all entries under `prefix` from the leader.
+async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> {
+    match visitor.send(kv::Request::List { prefix, read: ReadOptions::default() }.into()).await? {
+        Response::KvEntries(read) => Ok(read.value),
+        _ => Err(forms::unexpected()),
     }
 }
 
@@ -248,6 +281,9 @@ async fn facts(reader: &Reader<'_>, entry: &Entry) -> Html {
             @if let Some(time) = reader.time_of(entry.modify_index) { ", " (moment(Some(time))) }
             @if entry.flags != 0 { " · flags " (entry.flags) }
             @if let Some(lifetime) = lifetime { " · expires " (duration::format(lifetime.ttl)) " after each save" }
+        }
+        @if entry.key.ends_with(b"/") {
+            p.hint { "This key has the name of its folder. Some tools create such a key to mark an empty folder." }
         }
         @if let Some(holder) = holder {
             dl { (fact("Locked by", holder)) (fact("Lock index", entry.lock_index)) }

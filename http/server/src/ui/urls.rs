@@ -57,10 +57,12 @@ pub(super) enum KeyTool {
     Import,
     Export,
     Delete,
+    /// The list of deleted keys that have a history.
+    Deleted,
 }
 
 impl KeyTool {
-    const ALL: [Self; 5] = [Self::New, Self::History, Self::Import, Self::Export, Self::Delete];
+    const ALL: [Self; 6] = [Self::New, Self::History, Self::Import, Self::Export, Self::Delete, Self::Deleted];
 
     const fn name(self) -> &'static str {
         match self {
@@ -69,6 +71,7 @@ impl KeyTool {
             Self::Import => "import",
             Self::Export => "export",
             Self::Delete => "delete",
+            Self::Deleted => "deleted",
         }
     }
 }

@@ -185,7 +185,9 @@ fn check_rules(text: &str, syntax: Syntax) -> Result<(), Failure> {
             "a rule has an invalid access level: use \"read\", \"write\" or \"deny\" (a key prefix rule also accepts \
              \"list\"). Details: {why}"
         ))),
-        _ => Ok(()),
+        // The API answers with status 500, as Consul's does.
+        Err(why) => Err(invalid(why)),
+        Ok(_) => Ok(()),
     }
 }
 

@@ -10,7 +10,7 @@ use lictor_core::id::Index;
 use maud::{Html, html};
 use warp::http::StatusCode;
 
-use super::{lifetime, size};
+use super::{LOCKED, lifetime, size};
 use crate::response::Refusal;
 use crate::ui::editor::diff;
 use crate::ui::forms::{self, Form, Submitted, hidden};
@@ -27,22 +27,35 @@ async fn versions(reader: &Reader<'_>, key: &Key, limit: usize) -> Result<Option
     let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
     let request =
         history::Request::Versions { scope: Scope::Key(key.clone()), page: history::Page::new(None, limit), read };
+    match ask(reader, request).await? {
+        Some(Answer::Versions { versions, next, .. }) => Ok(Some((versions, next.is_some()))),
+        Some(_) => Err(forms::unexpected()),
+        None => Ok(None),
+    }
+}
+
+/// Reads from the history. Returns `None` if history is not enabled for the request's keys.
+pub(super) async fn ask(reader: &Reader<'_>, request: history::Request) -> Result<Option<Answer>, Failure> {
     // History reads do not support blocking queries, so do not watch this read for live updates. The page watches the
-    // key itself instead.
+    // keys themselves instead.
     match Reader::new(reader.visitor).read(request.into()).await {
-        Ok(Response::History(read)) => match read.value {
-            Answer::Versions { versions, next, .. } => Ok(Some((versions, next.is_some()))),
-            _ => Err(forms::unexpected()),
-        },
+        Ok(Response::History(read)) => Ok(Some(read.value)),
         Ok(_) => Err(forms::unexpected()),
         Err(failure) if failure.status() == StatusCode::CONFLICT => Ok(None),
-        Err(failure) => Err(failure),
+        Err(failure) => Err(reader.note(failure)),
     }
+}
+
+/// Renders the notice for a key or folder without history. `what` is its noun.
+pub(super) fn not_enabled(what: &str) -> Html {
+    html! { p.empty { "History is not enabled for this " (what) ". Enable it with " code { "lictor kv history -enable PREFIX" } "." } }
 }
 
 /// Renders the tabs that switch between a key's value and its history, or nothing if the key has no history.
 pub(super) async fn tabs_if_enabled(reader: &Reader<'_>, key: &Key) -> Html {
-    let has_history = matches!(versions(reader, key, 1).await, Ok(Some((versions, _))) if !versions.is_empty());
+    // The tabs are optional, so their failure must not make the page poll.
+    let has_history =
+        matches!(versions(&Reader::new(reader.visitor), key, 1).await, Ok(Some((versions, _))) if !versions.is_empty());
     html! { @if has_history { (tabs(reader.place, key)) } }
 }
 
@@ -60,10 +73,8 @@ fn tabs(place: &Place, key: &Key) -> Html {
 /// the current value.
 pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Failure> {
     let (place, current) = (reader.place, reader.entry(key).await?);
-    let Some((versions, has_more)) = versions(reader, key, VERSIONS).await.map_err(|failure| reader.note(failure))?
-    else {
-        let body = html! { p.empty { "History is not enabled for this key. Enable it with " code { "lictor kv history -enable PREFIX" } "." } };
-        return Ok(Content::new(&text(key), &body));
+    let Some((versions, has_more)) = versions(reader, key, VERSIONS).await? else {
+        return Ok(Content::new(&text(key), &not_enabled("key")));
     };
     // A server that lags behind the leader may not have the newest version yet, so poll until that version arrives.
     if versions.first().and_then(|newest| newest.entry.as_ref()) != current.as_ref() {
@@ -89,6 +100,7 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
                 }
                 td.num { (version.time.map_or_else(|| html! { "–" }, epoch_time)) }
                 td.num { (version.entry.as_ref().map_or_else(|| "deleted".to_owned(), |entry| size(entry.value.len()))) }
+                td.num.flags { (version.entry.as_ref().map_or_else(|| "–".to_owned(), |entry| entry.flags.to_string())) }
                 td.num.optional {
                     @if let Some(id) = version.accessor { (link(&place.to(Page::Access(Records::Tokens, Some(id))), &id.to_string())) } @else { "–" }
                 }
@@ -103,7 +115,7 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
             None => { p.notice.warn { "The selected version is either the current version or no longer retained." } },
         }
         h2 { "Versions" }
-        (table("Versions", &["Index", "Written", "Size", "~Writer's token"], &rows))
+        (table("Versions", &["Index", "Written", "Size", "Flags", "~Writer's token"], &rows))
         @if has_more { p.hint { "Use lictor kv history to see older versions." } }
     };
     Ok(Content::new(&text(key), &body))
@@ -123,13 +135,19 @@ fn comparison(place: &Place, version: &Version, newest: &Version, has_ttl: bool)
             None => "The key did not exist in the selected version, so rolling back deletes the key.",
         },
     );
+    let is_locked = newest.entry.as_ref().is_some_and(|entry| entry.session.is_some());
+    let effect = if is_locked { format!("{LOCKED} {effect}") } else { effect.to_owned() };
+    let flags = |version: &Version| version.entry.as_ref().map_or(0, |entry| entry.flags);
     // Put the version in the form's URL, so that the same version is shown again if the rollback fails.
     let place = &Place { state: version.index.0.to_string(), ..place.clone() };
     let fields = html! { (hidden("to", version.index.0)) (hidden("index", newest.index.0)) };
     html! {
         h2 { (label) " compared with the current value" }
         (diff::render(&value(&newest.entry), &value(&version.entry), ["Current value", &label]))
-        div.actions.rollback { (confirmed(place, &format!("Roll back to version {}", version.index.0), effect, &fields)) }
+        @if flags(newest) != flags(version) && version.entry.is_some() {
+            p #flags { "The flags differ: " (flags(version)) " in this version, and " (flags(newest)) " in the current one." }
+        }
+        div.actions.rollback { (confirmed(place, &format!("Roll back to version {}", version.index.0), &effect, &fields)) }
     }
 }
 

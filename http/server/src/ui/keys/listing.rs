@@ -110,13 +110,13 @@ async fn measured(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Item>, Failur
 
 fn row(reader: &Reader<'_>, prefix: &Key, item: &Item, is_folder: bool) -> Html {
     let key = &item.key;
-    let name =
-        if key == prefix { "(key with the same name as this folder)".to_owned() } else { text(&key[prefix.len()..]) };
+    let name = text(if key == prefix { key } else { &key[prefix.len()..] });
     let to = reader.place.to(if is_folder { Page::Folder(key.clone()) } else { Page::Key(key.clone()) });
     html! {
         tr data-key=(to) {
             td.key {
                 span.icon.(if is_folder { "folder" } else { "file" }) aria-hidden="true" {} " " (link(&to, &name))
+                @if key == prefix { " " span.tag { "the folder's own key" } }
                 @if !is_folder && item.entry.as_ref().is_some_and(|entry| entry.session.is_some()) { " " span.tag { "locked" } }
             }
             td.value {

@@ -1,35 +1,26 @@
-//! Handles bulk operations on keys: exporting and importing in the format of `lictor kv export`, and deleting a folder.
-//!
-//! The user previews an import or a deletion before confirming it. The confirmation form carries a digest of the
-//! previewed keys, and is rejected if those keys have changed.
+//! Imports keys in the format of `lictor kv export`, after a preview. The confirmation carries a digest of the previewed
+//! writes, and is rejected if the data, the prefixes or the stored keys have changed.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_api::kv_export::{self, Exported};
 use lictor_api::{check_json_limits, path, text};
-use lictor_core::api::kv::{self, Entries, Key};
+use lictor_core::api::kv::{self, Key};
 use lictor_core::api::txn::{self, KvOp, Op, Verb};
-use lictor_core::api::{ReadOptions, Response};
+use lictor_core::api::{Error, ReadOptions, Response};
 use lictor_core::id::Index;
 use lictor_core::text_file;
 use maud::{Html, html};
-use serde::Serialize as _;
-use serde_json::ser::{PrettyFormatter, Serializer};
-use warp::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
-use warp::http::{HeaderValue, StatusCode};
+use warp::http::StatusCode;
 
-use super::{folder_of, size};
-use crate::response::{HttpResponse, Refusal};
-use crate::ui::blocked::check_folder;
+use super::{current, folder_of, size};
+use crate::response::Refusal;
 use crate::ui::forms::{self, Form, Submitted, conflict, hidden, invalid};
-use crate::ui::reader::{Failure, Reader, Visitor};
+use crate::ui::reader::{Failure, Visitor};
 use crate::ui::send;
 use crate::ui::urls::{Page, Place};
-use crate::ui::widgets::{Content, ROWS, confirmed, count, link, more, name, number, table};
-
-/// The maximum total size of the keys and values in an export.
-const EXPORT_BYTES: usize = 16 << 20;
+use crate::ui::widgets::{Content, ROWS, count, more, name, number, table};
 
 /// The maximum number of keys in an import.
 const IMPORT_KEYS: usize = 10_000;
@@ -42,62 +33,14 @@ pub(in crate::ui) const IMPORT_NAME_BYTES: usize = 8 << 20;
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Reads all entries under `prefix` from the leader.
-async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> {
-    match visitor.send(kv::Request::List { prefix, read: ReadOptions::default() }.into()).await? {
-        Response::KvEntries(read) => Ok(read.value),
-        _ => Err(forms::unexpected()),
-    }
-}
-
-/// Returns a folder's export as a file download, or a plain-text error response.
-pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key) -> HttpResponse {
-    let ui = visitor.ui;
-    let _turn = ui.renderings.acquire().await;
-    let entries = match check_folder(&ui.restrictions, prefix) {
-        Ok(()) => current(visitor, prefix.clone()).await,
-        Err(error) => Err(error.into()),
-    };
-    let json = match visitor.memory.convert(move || serialize(&entries?)).await {
-        Ok(Ok(json)) => json,
-        Ok(Err(failure)) => return Refusal::new(failure.status(), failure.to_string()).into_response(),
-        Err(busy) => return busy,
-    };
-    let mut file = send::page(StatusCode::OK, Html::from_already_escaped(json), visitor.memory).await;
-    if file.status() == StatusCode::OK {
-        file.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        file.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
-    }
-    file
-}
-
-/// Returns the file name for a folder's export.
-pub(super) fn file_name(prefix: &Key) -> String {
-    let words = prefix.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).take(8);
-    format!("{}.json", ["keys".to_owned()].into_iter().chain(words.map(text)).collect::<Vec<_>>().join("-"))
-}
-
-fn serialize(entries: &Entries) -> Result<String, Failure> {
-    if entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>() > EXPORT_BYTES {
-        return Err(invalid(format!(
-            "the folder exceeds the web UI's export limit of {}: use the lictor kv export command",
-            size(EXPORT_BYTES)
-        )));
-    }
-    let mut exported = Vec::new();
-    for entry in entries {
-        let key = String::from_utf8(entry.key.to_vec()).map_err(|_| {
-            invalid(format!(
-                "the key name {:?} cannot be exported as JSON, because it is not valid UTF-8: rename the key",
-                text(&entry.key)
-            ))
-        })?;
-        exported.push(Exported::new(key, entry.flags, &entry.value));
-    }
-    let mut json = Vec::new();
-    let mut serializer = Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(b"\t"));
-    exported.serialize(&mut serializer).expect("serializing JSON to memory cannot fail");
-    Ok(text(&json) + "\n")
+/// The contents of the import form.
+#[derive(Default)]
+struct Fields {
+    data: String,
+    /// The folder that is removed from the start of each key's name.
+    old_prefix: String,
+    /// The folder that is then put in front of each key's name.
+    prefix: String,
 }
 
 /// Parses exported data, and checks the number of keys and the size that their names will have below `prefix`.
@@ -123,6 +66,32 @@ fn parse(data: &str, prefix: &str) -> Result<Vec<Exported>, Failure> {
     Ok(entries)
 }
 
+/// Removes the folder `prefix` from the start of each key. Fails if a key lies outside that folder.
+fn strip(entries: &mut [Exported], prefix: &str) -> Result<(), Failure> {
+    let prefix = prefix.trim().trim_matches('/');
+    if prefix.is_empty() {
+        return Ok(());
+    }
+    let folder = format!("{prefix}/");
+    for entry in entries {
+        let Some(rest) = entry.key.trim_start_matches('/').strip_prefix(&folder) else {
+            return Err(invalid(format!(
+                "the key {:?} is not in the folder {:?}: change the prefix to remove, or remove the entry",
+                name(&entry.key),
+                name(&folder)
+            )));
+        };
+        entry.key = rest.to_owned();
+    }
+    Ok(())
+}
+
+/// Returns the longest start that all `keys` share.
+fn common_start<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> Key {
+    let shared = |a: &'k [u8], b: &'k [u8]| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()];
+    Key::copy_from_slice(keys.into_iter().reduce(shared).unwrap_or_default())
+}
+
 /// Converts entries into check-and-set operations, sorted by key. Each operation initially requires that its key
 /// does not exist. If a key appears more than once, its last entry wins. Such duplicate keys are returned in a second
 /// list.
@@ -133,6 +102,12 @@ fn expand(entries: Vec<Exported>, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>),
             .decoded_value()
             .map_err(|why| invalid(format!("the value of {:?} is not base64: {why}", name(&entry.key))))?;
         let key = Key::from(entry.key_below(prefix));
+        if key.is_empty() {
+            return Err(invalid(
+                "the data has a key with the name of the removed prefix, which would have no name left: enter a new \
+                 prefix, or remove the entry",
+            ));
+        }
         let (value, flags, session) = (Bytes::from(value), entry.flags, String::new());
         let earlier = ops.insert(key.clone(), KvOp { verb: Verb::Cas, key, value, flags, index: Index(0), session });
         repeated.extend(earlier.map(|op| op.key));
@@ -149,30 +124,34 @@ struct Plan {
     repeated: Vec<Key>,
     /// The deepest folder that contains all keys of the import.
     folder: Key,
+    /// The deepest folder that contains all keys of the data, before any prefix is replaced.
+    source: Key,
 }
 
 impl Plan {
-    async fn new(visitor: Visitor<'_>, data: &str, prefix: &str) -> Result<Self, Failure> {
-        let prefix = prefix.trim().trim_start_matches('/');
-        let entries = parse(data, prefix)?;
-        if let Some(first) = entries.first() {
+    async fn new(visitor: Visitor<'_>, fields: &Fields) -> Result<Self, Failure> {
+        let prefix = fields.prefix.trim().trim_start_matches('/');
+        let mut entries = parse(&fields.data, prefix)?;
+        let source = folder_of(&common_start(entries.iter().map(|entry| entry.key.as_bytes())));
+        strip(&mut entries, &fields.old_prefix)?;
+        if let Some(first) = entries.iter().find(|entry| !entry.key.is_empty()) {
             // A token that may not even read the first key cannot import it, so its import is not expanded.
             visitor
                 .send(kv::Request::Get { key: first.key_below(prefix).into(), read: ReadOptions::default() }.into())
                 .await?;
         }
         let (mut writes, repeated) = expand(entries, prefix)?;
-        let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
+        if writes.is_empty() {
             return Err(invalid("there is nothing to import: the JSON array is empty"));
-        };
-        let common = first.key.slice(..first.key.iter().zip(last.key.iter()).take_while(|(a, b)| a == b).count());
+        }
+        let common = common_start(writes.iter().map(|op| &op.key[..]));
         let (stored, total) = (current(visitor, common.clone()).await?, writes.len());
         writes.retain_mut(|op| {
             let Ok(position) = stored.binary_search_by(|entry| entry.key.cmp(&op.key)) else { return true };
             op.index = stored[position].modify_index;
             (&stored[position].value, stored[position].flags) != (&op.value, op.flags)
         });
-        Ok(Self { unchanged: total - writes.len(), writes, repeated, folder: folder_of(&common) })
+        Ok(Self { unchanged: total - writes.len(), writes, repeated, folder: folder_of(&common), source })
     }
 
     fn digest(&self) -> u64 {
@@ -244,35 +223,62 @@ async fn write(visitor: Visitor<'_>, batch: &[KvOp]) -> Result<(), Failure> {
     let Response::Txn(outcome) = visitor.send(request.into()).await? else { return Err(forms::unexpected()) };
     let Some(fault) = outcome.faults.first() else { return Ok(()) };
     let key = batch.get(fault.op).map_or_default(|op| text(&op.key));
+    // Unlike a single write, a transaction does not name the missing rule.
+    if fault.what == Error::PermissionDenied.to_string() {
+        return Err(Failure::Denied(Some(format!("key {:?} {{ policy = \"write\" }}", name(&key)))));
+    }
     Err(conflict(format!("{}: {}", name(&key), fault.what)))
 }
 
-/// Renders the import form with the submitted `data` and `prefix`, and a preview of `plan`.
-fn import_form(place: &Place, folder: &Key, [data, prefix]: [&str; 2], plan: Option<&Plan>, notice: &Html) -> Content {
+/// Renders the import form of `folder` with the submitted `fields`, and a preview of `plan`.
+fn form_page(place: &Place, folder: &Key, fields: &Fields, plan: Option<&Plan>, notice: &Html) -> Content {
     let writes = plan.map_or(0, |plan| plan.writes.len());
-    let fields = html! {
-        @if let Some(plan) = plan { (plan.render()) (hidden("seen", plan.digest())) }
-        @if writes > 0 { div.buttons { button.primary name="do" value="import" { "Import " (count(writes, "key")) } } }
+    let is_elsewhere = plan.is_some_and(|plan| !plan.folder.starts_with(folder));
+    let inputs = html! {
+        @if let Some(plan) = plan {
+            div data-confirms {
+                (plan.render()) (hidden("seen", plan.digest()))
+                @if is_elsewhere {
+                    p.notice.warn #elsewhere { "These keys are outside the current folder, " code { (name(&text(folder))) } "." }
+                }
+                div.buttons {
+                    @if is_elsewhere { button name="do" value="here" { "Move them into this folder" } }
+                    @if writes > 0 { button.primary name="do" value="import" { "Import " (count(writes, "key")) } }
+                }
+            }
+        }
         div.scripted { label for="file" { "File" } input #file type="file" accept=".json,application/json"; }
-        (forms::text_area("data", "Exported keys", data, 10, "Paste the output of Export or of lictor kv export. An export contains full key names, but no TTLs."))
-        (forms::text_field("prefix", "Prefix (optional)", prefix, "A folder to put in front of every key's name."))
+        (forms::text_area("data", "Exported keys", &fields.data, 10, "Paste the output of Export or of lictor kv export. An export contains full key names, but no TTLs."))
+        (forms::text_field("old_prefix", "Prefix to remove (optional)", &fields.old_prefix, "A folder to remove from the start of every key's name."))
+        (forms::text_field("prefix", "Prefix (optional)", &fields.prefix, "A folder to put in front of every key's name."))
         div.buttons {
             button.primary[writes == 0] { "Preview" }
             a href=(place.to(Page::Folder(folder.clone()))) data-discards { "Cancel" }
         }
     };
-    Content::new("Import keys", &html! { (notice) (forms::draft_form(place, !data.is_empty(), &fields)) })
+    Content::new("Import keys", &html! { (notice) (forms::draft_form(place, !fields.data.is_empty(), &inputs)) })
 }
 
-pub(super) fn import_page(place: &Place, folder: &Key) -> Content {
-    import_form(place, folder, ["", ""], None, &html! {})
+/// Renders the empty import form of a folder.
+pub(super) fn page(place: &Place, folder: &Key) -> Content {
+    form_page(place, folder, &Fields::default(), None, &html! {})
 }
 
 /// Handles the import form. The first submission shows a preview, and confirming the preview applies the import. If the
 /// data or the stored keys have changed in between, a new preview is shown instead.
-pub(super) async fn import(visitor: Visitor<'_>, folder: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
-    let (place, data, prefix) = (visitor.place, form.text("data")?, form.optional("prefix")?);
-    let (plan, failure) = match Plan::new(visitor, &data, &prefix).await {
+pub(super) async fn submit(visitor: Visitor<'_>, folder: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
+    let place = visitor.place;
+    let mut fields =
+        Fields { data: form.text("data")?, old_prefix: form.optional("old_prefix")?, prefix: form.optional("prefix")? };
+    let mut planned = Plan::new(visitor, &fields).await;
+    if form.action() == "here"
+        && let Ok(plan) = &planned
+    {
+        fields.old_prefix = text(&plan.source);
+        fields.prefix = text(folder);
+        planned = Plan::new(visitor, &fields).await;
+    }
+    let (plan, failure) = match planned {
         Err(failure) => (None, Some(failure)),
         Ok(plan) if form.action() != "import" => (Some(plan), None),
         Ok(plan) if form.number("seen")? != plan.digest() => {
@@ -284,55 +290,8 @@ pub(super) async fn import(visitor: Visitor<'_>, folder: &Key, form: &Form<'_>) 
         },
     };
     let notice = failure.as_ref().map_or_default(forms::unsaved);
-    let content = import_form(place, folder, [&data, &prefix], plan.as_ref(), &notice);
+    let content = form_page(place, folder, &fields, plan.as_ref(), &notice);
     Ok(Submitted::Shown(Content { status: failure.map_or(StatusCode::OK, |failure| failure.status()), ..content }))
-}
-
-fn digest(entries: &Entries) -> u64 {
-    send::digest(&entries.iter().map(|entry| (&entry.key, entry.modify_index.0)).collect::<Vec<_>>())
-}
-
-/// Renders the confirmation page for deleting a folder. The page lists the affected keys and has the delete button.
-pub(super) async fn delete_page(reader: &Reader<'_>, folder: &Key) -> Result<Content, Failure> {
-    let place = reader.place;
-    check_folder(&reader.visitor.ui.restrictions, folder)?;
-    let entries = if folder.ends_with(b"/") { reader.entries(folder).await? } else { Vec::new() };
-    if entries.is_empty() {
-        return Ok(Content::missing("folder"));
-    }
-    let (keys, locked) = (count(entries.len(), "key"), entries.iter().filter(|entry| entry.session.is_some()).count());
-    let rows = html! {
-        @for entry in entries.iter().take(ROWS) {
-            tr { td { (link(&place.to(Page::Key(entry.key.clone())), &text(&entry.key))) } td.num { (size(entry.value.len())) } }
-        }
-    };
-    let effect =
-        "This deletes every key in the folder and its subfolders. Export the folder first if you may need it again.";
-    let body = html! {
-        p.lead { "The folder " (link(&place.to(Page::Folder(folder.clone())), &text(folder))) " contains " (keys) "." }
-        @if locked > 0 { p.notice.warn { "Deleting the folder breaks " (count(locked, "lock")) "." } }
-        div.actions { (confirmed(place, &format!("Delete {keys}"), effect, &hidden("seen", digest(&entries)))) }
-        (table("Keys to delete", &["Key", "Size"], &rows))
-        (more(entries.len(), ROWS))
-    };
-    Ok(Content::new("Delete a folder", &body))
-}
-
-/// Deletes a folder, unless its keys have changed since the preview. `seen` is the digest of the previewed keys.
-pub(super) async fn delete(visitor: Visitor<'_>, folder: &Key, seen: u64) -> Submitted {
-    let what = "Deleting the folder";
-    match current(visitor, folder.clone()).await {
-        Ok(entries) if digest(&entries) == seen => {
-            let parent = visitor.place.to(Page::Folder(folder_of(&folder.slice(..folder.len() - 1))));
-            match visitor.delete_tree(folder.clone()).await {
-                Ok(true) => forms::done(&parent, "discarded"),
-                Ok(false) => forms::done(&parent, "emptied"),
-                Err(failure) => forms::failed(what, &failure),
-            }
-        }
-        Ok(_) => forms::failed(what, &conflict("someone else changed the folder. Check its keys and try again")),
-        Err(failure) => forms::failed(what, &failure),
-    }
 }
 
 #[cfg(test)]
@@ -353,6 +312,24 @@ mod tests {
             [("{}", "format"), (r#"[{"key": ""}]"#, "empty key"), (r#"[{"key": "a", "value": "?"}]"#, "base64")]
         {
             assert!(parse(data, "").unwrap_err().to_string().contains(why), "{data}");
+        }
+    }
+
+    #[test]
+    fn only_a_whole_folder_is_removed_from_the_names() {
+        let renamed = |key: &str, old_prefix, prefix| {
+            let mut entries = vec![Exported::new(key.to_owned(), 0, b"")];
+            strip(&mut entries, old_prefix).ok()?;
+            Some(text(&expand(entries, prefix).ok()?.0[0].key))
+        };
+        for (key, old_prefix, prefix, expected) in [
+            ("prod/db/host", "prod", "test", Some("test/db/host")),
+            ("prod/db/host", " /prod/db/ ", "", Some("host")),
+            ("prod/", "prod/", "test/", Some("test/")),
+            ("prod/", "prod/", "", None),
+            ("production/a", "prod", "test", None),
+        ] {
+            assert_eq!(renamed(key, old_prefix, prefix).as_deref(), expected, "{key} without {old_prefix}");
         }
     }
 }

@@ -1,0 +1,70 @@
+//! Exports a folder in the format of `lictor kv export`.
+
+use lictor_api::kv_export::Exported;
+use lictor_api::text;
+use lictor_core::api::kv::{Entries, Key};
+use maud::Html;
+use serde::Serialize as _;
+use serde_json::ser::{PrettyFormatter, Serializer};
+use warp::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use warp::http::{HeaderValue, StatusCode};
+
+use super::{current, size};
+use crate::response::{HttpResponse, Refusal};
+use crate::ui::blocked::check_folder;
+use crate::ui::forms::invalid;
+use crate::ui::reader::{Failure, Visitor};
+use crate::ui::send;
+
+/// The maximum total size of the keys and values in an export.
+const EXPORT_BYTES: usize = 16 << 20;
+
+/// Returns a folder's export as a file download, or a plain-text error response.
+pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key) -> HttpResponse {
+    let ui = visitor.ui;
+    let _turn = ui.renderings.acquire().await;
+    let entries = match check_folder(&ui.restrictions, prefix) {
+        Ok(()) => current(visitor, prefix.clone()).await,
+        Err(error) => Err(error.into()),
+    };
+    let json = match visitor.memory.convert(move || serialize(&entries?)).await {
+        Ok(Ok(json)) => json,
+        Ok(Err(failure)) => return Refusal::new(failure.status(), failure.to_string()).into_response(),
+        Err(busy) => return busy,
+    };
+    let mut file = send::page(StatusCode::OK, Html::from_already_escaped(json), visitor.memory).await;
+    if file.status() == StatusCode::OK {
+        file.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        file.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    }
+    file
+}
+
+/// Returns the file name for a folder's export.
+pub(super) fn file_name(prefix: &Key) -> String {
+    let words = prefix.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).take(8);
+    format!("{}.json", ["keys".to_owned()].into_iter().chain(words.map(text)).collect::<Vec<_>>().join("-"))
+}
+
+fn serialize(entries: &Entries) -> Result<String, Failure> {
+    if entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>() > EXPORT_BYTES {
+        return Err(invalid(format!(
+            "the folder exceeds the web UI's export limit of {}: use the lictor kv export command",
+            size(EXPORT_BYTES)
+        )));
+    }
+    let mut exported = Vec::new();
+    for entry in entries {
+        let key = String::from_utf8(entry.key.to_vec()).map_err(|_| {
+            invalid(format!(
+                "the key name {:?} cannot be exported as JSON, because it is not valid UTF-8: rename the key",
+                text(&entry.key)
+            ))
+        })?;
+        exported.push(Exported::new(key, entry.flags, &entry.value));
+    }
+    let mut json = Vec::new();
+    let mut serializer = Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(b"\t"));
+    exported.serialize(&mut serializer).expect("serializing JSON to memory cannot fail");
+    Ok(text(&json) + "\n")
+}
