@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lictor_client::types::Check;
 use lictor_core::api::catalog;
 use lictor_core::api::health::{CRITICAL, UNKNOWN, WARNING};
-use lictor_core::causes::{Cause, Findings, Report, summary};
+use lictor_core::causes::{Cause, Fault, Findings, Report};
 use lictor_core::status::{Counts, first_names};
 use serde_json::{Value, json};
 
@@ -89,7 +89,7 @@ impl Catalog {
                 counts.map_or_default(|(available, total)| format!("{available} of {total} available")),
             ),
         };
-        vec![String::new(), cause.severity.name().to_uppercase(), subject, effect, summary(check)]
+        vec![String::new(), cause.severity.name().to_uppercase(), subject, effect, cause.explanation()]
     }
 
     /// Converts a cause to JSON for `-format=json`.
@@ -102,14 +102,15 @@ impl Catalog {
             "Services": cause.services,
             "Available": available,
             "Instances": instances,
-            "Reason": summary(cause.check()),
+            "Reason": cause.summary,
+            "Maintenance": cause.fault == Fault::Maintenance,
         })
     }
 
     /// Returns the instance counts of a failing service as `(available, total)`. Returns `None` if `cause` is not a
     /// service or the counts are unknown.
     fn availability(&self, cause: &Cause) -> Option<(usize, usize)> {
-        self.report.services.get(&cause.check().service_name)?.availability
+        self.report.service(&cause.check().service_name)?.availability
     }
 }
 

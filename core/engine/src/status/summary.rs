@@ -1,7 +1,10 @@
 //! The counts and sentences that summarize a datacenter.
 
+use std::collections::BTreeMap;
+
 use crate::api::health::SERVER_SERVICE;
 use crate::api::operator::Writes;
+use crate::case::without_case;
 use crate::services::causes::{Fault, Report, Severity};
 
 /// The notice for a token whose rules can hide nodes or services.
@@ -30,15 +33,22 @@ pub struct Counts {
 impl Counts {
     /// Counts the services in `names`, and the failures in `report`.
     pub fn new<'n>(names: impl IntoIterator<Item = &'n String>, report: &Report) -> Self {
-        let services = report.services.iter().filter(|(name, _)| Self::includes(name));
+        // The catalog lists each spelling of a name, although all spellings share their instances.
+        let mut spellings: BTreeMap<_, usize> = BTreeMap::new();
+        for name in names.into_iter().filter(|name| Self::includes(name)) {
+            *spellings.entry(without_case(name)).or_default() += 1;
+        }
+        let services = report.services.iter().filter(|(name, _)| Self::includes(name)).flat_map(|(name, service)| {
+            std::iter::repeat_n(service.severity, spellings.get(name.as_str()).copied().unwrap_or(1))
+        });
         let nodes = report.causes.iter().filter(|cause| cause.is_node()).map(|cause| match cause.fault {
             Fault::Dead | Fault::Critical => Severity::Down,
             Fault::Warning => Severity::Degraded,
             Fault::Maintenance => Severity::Maintenance,
         });
         Self {
-            services: names.into_iter().filter(|name| Self::includes(name)).count(),
-            service_states: tally(services.map(|(_, service)| service.severity).collect()),
+            services: spellings.values().sum(),
+            service_states: tally(services.collect()),
             node_states: tally(nodes.collect()),
         }
     }

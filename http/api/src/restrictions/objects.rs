@@ -37,6 +37,12 @@ impl Restrictions {
         self.blocks_name("kv/", key)
     }
 
+    /// Returns whether the path that lists the instances of a service with their health is blocked.
+    #[must_use]
+    pub fn blocks_service(&self, name: &str) -> bool {
+        self.blocks_name("health/service/", name.as_bytes())
+    }
+
     /// Returns whether the path of any key that starts with `prefix` is blocked, whether or not that key exists.
     #[must_use]
     pub fn blocks_folder(&self, prefix: &[u8]) -> bool {
@@ -111,7 +117,7 @@ impl Restrictions {
         let mut key_prefixes = self.blocked.iter().filter_map(|pattern| pattern.strip_prefix(KEYS));
         self.blocks_key(b"") && selection.overlaps(b"")
             || key_prefixes.any(|prefix| selection.overlaps(prefix))
-            || selection.services().iter().any(|name| self.blocks_name("health/service/", name.as_bytes()))
+            || selection.services().iter().any(|name| self.blocks_service(name))
     }
 
     /// Checks the firing of a user event. The event of a named command starts a job, like Consul's `_rexec` event.

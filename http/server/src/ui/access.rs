@@ -16,9 +16,10 @@ use uuid::Uuid;
 
 use super::forms::hidden;
 use super::reader::{Failure, Reader};
+use super::search::Search;
 use super::urls::{Page, Place, Records};
 use super::widgets::{
-    Content, Paged, ROWS, Row, Search, clip, confirmed, fact, heading, link, list, load_error, more, name, nothing,
+    Content, Paged, ROWS, Row, clip, confirmed, fact, heading, link, list, load_error, more, name, nothing,
     search_field, table, tags, time,
 };
 pub(super) use edit::{delete, form_page, save};
@@ -46,10 +47,8 @@ impl Summary {
     }
 
     fn is_found(&self, search: &Search) -> bool {
-        [&self.name, &self.description, &self.id.to_string()]
-            .into_iter()
-            .chain(&self.notes)
-            .any(|text| search.matches(text))
+        let id = self.id.to_string();
+        search.matches_texts(&[&self.name, &self.description, &id].into_iter().chain(&self.notes).collect::<Vec<_>>())
     }
 
     const fn page(&self) -> Page {

@@ -6,8 +6,9 @@ use maud::{Html, html};
 
 use super::health::Status;
 use super::reader::{Failure, Reader};
+use super::search::Search;
 use super::urls::{Page, Place};
-use super::widgets::{Content, Paged, Search, epoch_time, link, nothing, search_field};
+use super::widgets::{Content, Paged, epoch_time, link, nothing_chosen, search_field};
 
 /// The filters for `?state=`. Each entry holds the parameter value, the label, and the event subject to select.
 const SUBJECTS: [(&str, &str, Option<Subject>); 6] = [
@@ -21,18 +22,15 @@ const SUBJECTS: [(&str, &str, Option<Subject>); 6] = [
 
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
-    let mut activity = reader.activity(usize::MAX, false).await.map_err(|failure| reader.note(failure))?;
-    merge_jobs(&mut activity.events);
+    let mut activity = matching(reader, &search).await.map_err(|failure| reader.note(failure))?;
+    let matches = activity.events.len();
     let chosen = SUBJECTS.iter().find(|(value, ..)| *value == place.state).and_then(|(.., subject)| *subject);
-    activity.events.retain(|event| {
-        let texts = [&event.node, &event.service, &event.name, &event.detail, &text(&event.key)];
-        chosen.is_none_or(|subject| subject == event.kind.subject()) && texts.iter().any(|text| search.matches(text))
-    });
+    activity.events.retain(|event| chosen.is_none_or(|subject| subject == event.kind.subject()));
     let paged = Paged::list(place, &activity.events);
     let body = html! {
         p.lead { (scope(&activity)) }
         div.controls {
-            (search_field(place, "Filter by node, service or key"))
+            (search_field(place, "Filter by any words of an event"))
             nav.chips aria-label="Filter by subject" {
                 @for (value, label, subject) in SUBJECTS {
                     @let to = Place { state: value.to_owned(), list_page: 0, ..place.clone() };
@@ -40,10 +38,20 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
                 }
             }
         }
-        @if paged.rows.is_empty() { (nothing(place, "events")) } @else { (events(place, paged.rows)) }
+        @if paged.rows.is_empty() { (nothing_chosen(place, "event", matches)) } @else { (events(place, paged.rows)) }
         (paged.links)
     };
     Ok(Content::new("Activity", &body))
+}
+
+/// Reads the events whose text in the list matches `search`.
+pub(super) async fn matching(reader: &Reader<'_>, search: &Search) -> Result<Activity, Failure> {
+    let mut activity = reader.activity(usize::MAX, false).await?;
+    merge_jobs(&mut activity.events);
+    activity
+        .events
+        .retain(|event| search.matches_texts(&[describe(reader.place, event).1.into_string(), event.detail.clone()]));
+    Ok(activity)
 }
 
 /// Removes the start of each job that has ended, so that a job takes one row. `events` are ordered newest first.
@@ -60,10 +68,10 @@ pub(super) fn merge_jobs(events: &mut Vec<Event>) {
     });
 }
 
-/// Renders a sentence that says which time period the events cover.
-fn scope(activity: &Activity) -> Html {
+/// Renders a sentence that says which time period the events and the start times of failures cover.
+pub(super) fn scope(activity: &Activity) -> Html {
     html! {
-        "The latest events that one server has recorded since that server started"
+        "Events and times come from one server, and go back at most to its start"
         @if let Some(since) = activity.recorded_since { " (" (epoch_time(since)) ")" } "."
     }
 }

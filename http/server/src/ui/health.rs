@@ -8,7 +8,7 @@ use lictor_core::api::activity::Activity;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::case::same_name;
-use lictor_core::causes::{Fault, Severity, summary};
+use lictor_core::causes::{Fault, Severity, marked, summary};
 use maud::{Html, html};
 
 use super::reader::Reader;
@@ -113,10 +113,7 @@ pub(super) fn deciding<'c>(checks: impl Iterator<Item = &'c Arc<Check>>) -> Opti
 /// Returns a text that explains why a check is not passing. For maintenance mode, the text starts with `maintenance:`,
 /// because the UI shows this text without the check's status.
 pub(super) fn reason(check: &Check) -> String {
-    match Fault::of(check) {
-        Some(Fault::Maintenance) => format!("maintenance: {}", summary(check)),
-        _ => summary(check),
-    }
+    marked(check, &summary(check))
 }
 
 /// The start times of the current failures. Maps a node, a check ID and a status to the time at which the check entered

@@ -12,10 +12,11 @@ use uuid::Uuid;
 
 use super::forms::hidden;
 use super::reader::{Failure, Reader};
+use super::search::Search;
 use super::urls::{Page, Place};
 use super::widgets::{
-    Content, Paged, Row, Search, confirmed, count, fact, heading, link, list, load_error, moment, name, nothing,
-    search_field, table, tags,
+    Content, Paged, Row, confirmed, count, fact, heading, link, list, load_error, moment, name, nothing, search_field,
+    table, tags,
 };
 use lictor_api::text;
 
@@ -39,19 +40,21 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Co
         held.entry(id).or_default().push(lock);
     }
     let held_by = |id: SessionId| held.get(&id).map_or(&[][..], Vec::as_slice);
-    let is_named = |session: &Session| {
-        [&session.name, &session.node, &session.id.to_string()].iter().any(|text| search.matches(text))
+    let is_found = |key: &[u8], session: Option<&Session>| {
+        let of_session = session.map(|it| [it.name.clone(), it.node.clone(), it.id.to_string()]);
+        search.matches_texts(&of_session.into_iter().flatten().chain([text(key)]).collect::<Vec<_>>())
     };
-    let has_key = |lock: &Entry| search.matches(&String::from_utf8_lossy(&lock.key));
     let shown = |locks: &[&Arc<Entry>]| failure.as_ref().map_or_else(|| lock_table(reader, locks, &by_id), load_error);
 
     if let Some(id) = opened.map(SessionId) {
         let found = by_id.get(&id).map(|one| session(reader, one, &shown(held_by(id))));
         return Ok(found.unwrap_or_else(|| Content::missing("session")));
     }
-    let is_of_named = |lock: &Entry| lock.session.and_then(|id| by_id.get(&id)).is_some_and(|one| is_named(one));
-    let found_locks: Vec<_> = locks.iter().filter(|lock| has_key(lock) || is_of_named(lock)).collect();
-    let found = sessions.iter().filter(|one| is_named(one) || held_by(one.id).iter().any(|lock| has_key(lock)));
+    let holder_of = |lock: &Entry| by_id.get(&lock.session?).copied();
+    let found_locks: Vec<_> = locks.iter().filter(|lock| is_found(&lock.key, holder_of(lock))).collect();
+    let found = sessions
+        .iter()
+        .filter(|one| is_found(b"", Some(one)) || held_by(one.id).iter().any(|lock| is_found(&lock.key, Some(one))));
     let found: Vec<_> = found.collect();
     let paged = Paged::list(place, &found);
     let rows = paged.rows.iter().map(|one| Row {

@@ -17,6 +17,7 @@
 //! | `frame`, `banner` | the layout around each page; the banner that shows whether writes work |
 //! | `sign_in` | the forms that ask for a token |
 //! | `survey`, `warnings` | the failing checks, grouped by cause; the problems of the agents themselves |
+//! | `search` | which rows match a filter or a search |
 //! | `widgets`, `lists`, `health` | components that pages share |
 //! | `overview`, `activity`, `services`, `nodes`, `keys`, `editor`, `locks`, `servers`, `access`, `find` | the pages |
 //! | `send` | responses, including the style sheet and the script |
@@ -40,6 +41,7 @@ mod nodes;
 mod overview;
 mod reader;
 mod render;
+mod search;
 mod send;
 mod servers;
 mod services;

@@ -14,9 +14,10 @@ use maud::{Html, html};
 use super::health::{self, Checks, Onsets, Status};
 use super::lists::{self, Column};
 use super::reader::{Failure, Reader};
+use super::search::{Field, Search};
 use super::urls::{Page, Place};
 use super::widgets::{
-    Content, Paged, ROWS, Search, count, fact, heading, link, list, metadata, more, name, nothing, row_tags, table,
+    Content, Paged, ROWS, count, fact, heading, link, list, metadata, more, name, nothing_chosen, row_tags, table,
 };
 use super::{locks, services, survey};
 
@@ -31,9 +32,9 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
     }
 }
 
-/// Returns whether a node's name, address or metadata matches a search.
-pub(super) fn is_found(node: &Node, search: &Search) -> bool {
-    search.matches(&node.name) || search.matches(&node.address) || search.matches_metadata(&node.meta)
+/// Returns what a search can match in a node: its name, address and metadata.
+pub(super) fn fields(node: &Node) -> Vec<Field<'_>> {
+    [Field::Name(&node.name), Field::Name(&node.address)].into_iter().chain(Field::metadata(&node.meta)).collect()
 }
 
 /// Returns the failing node check that determines a node's state. Service checks are ignored.
@@ -69,36 +70,42 @@ impl Servers {
 }
 
 async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
-    let (place, search) = (reader.place, Search::of(reader.place));
+    let (place, mut search) = (reader.place, Search::of(reader.place));
     let (nodes, failing) = tokio::try_join!(reader.nodes(), survey::failing(reader))?;
     let servers = &Servers::read(reader).await;
     let mut by_node: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
     for check in failing {
-        by_node.entry(check.node.clone()).or_default().push(check);
+        by_node.entry(without_case(&check.node).into_owned()).or_default().push(check);
     }
     let mut found = Vec::new();
-    for node in nodes.iter().filter(|node| is_found(node, &search)) {
+    for node in search.filter(nodes.iter().map(Arc::as_ref), fields) {
         found.push((
-            by_node.get(&node.name).and_then(|checks| deciding(checks)).map_or(Status::Passing, Status::of),
+            by_node
+                .get(&*without_case(&node.name))
+                .and_then(|checks| deciding(checks))
+                .map_or(Status::Passing, Status::of),
             node,
         ));
     }
     if lists::order(place).0 == "address" {
         found.sort_by_cached_key(|(_, node)| (node.address.parse::<IpAddr>().ok(), node.address.clone()));
     }
-    let controls = lists::select(place, "Filter by name, address or metadata", &mut found);
+    let (search, matches) = (&search, found.len());
+    let controls = lists::select(place, "Filter by name, address or key=value", &mut found);
     let paged = Paged::list(place, &found);
     // Use a separate reader so that these reads are not watched. The failing checks are already watched. Watching all
     // checks would render the page again whenever the output of a passing check changes.
     let (unwatched, mut reads) = (&Reader::new(reader.visitor), Vec::new());
     for &(_, node) in paged.rows {
-        reads.push(async move { Ok::<_, Failure>(row(place, node, servers, &unwatched.checks_of(&node.name).await?)) });
+        reads.push(async move {
+            Ok::<_, Failure>(row(place, search, node, servers, &unwatched.checks_of(&node.name).await?))
+        });
     }
     let rows = try_join_all(reads).await.map_err(|failure| reader.note(failure))?;
     let body = html! {
         (controls)
         @if rows.is_empty() {
-            (nothing(place, "nodes"))
+            (nothing_chosen(place, "node", matches))
         } @else {
             (lists::sortable(place, "Nodes", &COLUMNS, &html! { @for row in &rows { (row) } }))
         }
@@ -107,7 +114,7 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new("Nodes", &body))
 }
 
-fn row(place: &Place, node: &Node, servers: &Servers, checks: &[Arc<Check>]) -> Html {
+fn row(place: &Place, search: &Search, node: &Node, servers: &Servers, checks: &[Arc<Check>]) -> Html {
     let is_failing = |check: &Check| Fault::of(check).is_some_and(|fault| fault != Fault::Maintenance);
     let failing: BTreeSet<&str> =
         checks.iter().filter(|check| is_failing(check)).map(|check| &*check.service_name).collect();
@@ -125,8 +132,8 @@ fn row(place: &Place, node: &Node, servers: &Servers, checks: &[Arc<Check>]) -> 
             td.title { (link(&place.node(&node.name), &node.name)) (servers.mark(node)) }
             td { (state.badge()) }
             td.num { (name(&node.address)) }
-            td.optional.soft { (note) }
-            td.tags.optional { (row_tags(&pairs, &Search::of(place))) }
+            td.cause.optional.soft { (note) }
+            td.tags.optional { (row_tags(&pairs, search)) }
         }
     }
 }

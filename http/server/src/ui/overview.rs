@@ -1,6 +1,6 @@
 //! Renders the overview page: the service and node counts, the warnings, the causes of failures, and the latest events.
 
-use lictor_core::causes::{Cause, Fault, Report, Severity, summary};
+use lictor_core::causes::{Cause, Fault, Report, Severity};
 use lictor_core::status::{Counts, FILTERED, headline};
 use maud::{Html, html};
 
@@ -8,7 +8,7 @@ use super::health::{self, Onsets, Status};
 use super::reader::{Failure, Reader};
 use super::survey::Survey;
 use super::urls::{Page, Place};
-use super::widgets::{Content, Paged, ROWS, count, heading, link, load_error, more, number};
+use super::widgets::{Content, Paged, ROWS, count, heading, link, load_error, more, name, number};
 use super::{activity, warnings};
 
 /// The number of recent events shown on the overview.
@@ -81,8 +81,8 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         }
         h2 { "Recent activity" }
         @match &recent {
-            Ok(recent) if recent.events.is_empty() => p.empty { "No events to show." },
-            Ok(recent) => { (activity::events(place, &recent.events)) p { a href=(place.to(Page::Activity)) { "All activity" } } },
+            Ok(recent) if recent.events.is_empty() => p.empty { "No events to show. " (activity::scope(recent)) },
+            Ok(recent) => { (activity::events(place, &recent.events)) p { a href=(place.to(Page::Activity)) { "All activity" } " " span.soft { (activity::scope(recent)) } } },
             Err(failure) => (load_error(failure)),
         }
     };
@@ -127,7 +127,7 @@ fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Html {
     let has_output =
         cause.fault > Fault::Maintenance && cause.checks.iter().any(|check| !check.output.trim().is_empty());
     html! {
-        li.(status.class()) data-key={ (to) "#" (cause.severity.name()) } {
+        li.(status.class()) data-key={ (to) "#" @if !cause.is_node() { (name(&check.node)) "/" (name(&check.id)) } } {
             (status.badge())
             div.subject {
                 strong { @if cause.is_node() { "Node " } (link(&to, subject)) }
@@ -135,7 +135,7 @@ fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Html {
             }
             div.why {
                 p {
-                    (summary(check))
+                    (cause.explanation())
                     @if !cause.is_node() {
                         span.soft { " on " }
                         @for (position, node) in nodes.iter().take(NAMED).enumerate() {
@@ -171,7 +171,7 @@ fn impact(report: &Report, cause: &Cause) -> String {
             services => format!("affects {}", count(services, "service")),
         };
     }
-    match report.services.get(&cause.check().service_name).and_then(|service| service.availability) {
+    match report.service(&cause.check().service_name).and_then(|service| service.availability) {
         Some((available, total)) => format!("{} of {} available", number(available), number(total)),
         None => String::new(),
     }
@@ -181,13 +181,17 @@ fn impact(report: &Report, cause: &Cause) -> String {
 fn affected(place: &Place, report: &Report, cause: &Cause) -> Html {
     // Limit the number of names, because a row has little space and a page holds 50 rows.
     const SHOWN: usize = 16;
+    let hidden = cause.services.get(SHOWN..).unwrap_or_default();
+    let hidden_down = hidden.iter().filter(|service| report.is_down(service)).count();
     html! {
         p.affected {
             @for service in cause.services.iter().take(SHOWN) {
-                @let is_down = report.services.get(service).is_some_and(|it| it.severity == Severity::Down);
+                @let is_down = report.is_down(service);
                 span.tag.alarm[is_down] { (link(&place.service(service), service)) @if is_down { " is down" } } " "
             }
-            (more(cause.services.len(), SHOWN))
+            // A phone shows only the alarms.
+            @if hidden_down > 0 { span.alarm { "and " (number(hidden_down)) " more down" } }
+            (more(hidden.len(), hidden_down))
         }
     }
 }

@@ -46,6 +46,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// agent delays calls for several seconds while there is no leader.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The timeout for a call that only chooses among servers.
+const BRIEF_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The context of a request: the UI, the requested page and the token.
 #[derive(Clone, Copy)]
 pub(super) struct Visitor<'v> {
@@ -225,6 +228,11 @@ fn stale() -> ReadOptions {
     ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() }
 }
 
+fn activity_request(events: usize, with_failing: bool, consistency: Consistency) -> Request {
+    let read = ReadOptions { consistency, ..ReadOptions::default() };
+    operator::Request::Activity { events, with_failing, read }.into()
+}
+
 impl<'r> Reader<'r> {
     pub(super) fn new(visitor: Visitor<'r>) -> Self {
         Self { visitor, place: visitor.place, sources: Mutex::default() }
@@ -368,9 +376,9 @@ impl<'r> Reader<'r> {
     /// A failure of this call does not mark the page as failed, because servers of earlier releases always reject the
     /// call.
     pub(super) async fn activity(&self, events: usize, with_failing: bool) -> Result<Activity, Failure> {
-        let request =
-            |events, with_failing| Request::from(operator::Request::Activity { events, with_failing, read: stale() });
         let unrecorded = Self::new(self.visitor);
+        let consistency = unrecorded.longest_record().await;
+        let request = |events, with_failing| activity_request(events, with_failing, consistency);
         let mut activity: Activity =
             take!(unrecorded.read_optional(request(events, with_failing)), Response::Activity(it) => *it)?;
         if events > 0 {
@@ -380,6 +388,24 @@ impl<'r> Reader<'r> {
         }
         activity.events.retain(|event| !self.visitor.ui.restrictions.blocks_activity(event));
         Ok(activity)
+    }
+
+    /// Returns the consistency mode that reaches the longer record of activity: that of the usual server, or that of the
+    /// leader. A restart erases a server's record.
+    async fn longest_record(&self) -> Consistency {
+        let start = async |consistency| match self.call(activity_request(0, false, consistency), BRIEF_TIMEOUT).await {
+            Ok(Response::Activity(activity)) => activity.recorded_since,
+            _ => None,
+        };
+        // Without a leader, the read from the leader would wait for its timeout.
+        let leader = self.call(status::Request::Leader.into(), BRIEF_TIMEOUT).await;
+        if !matches!(leader, Ok(Response::Leader(Some(_)))) {
+            return Consistency::Stale;
+        }
+        match tokio::join!(start(Consistency::Default), start(Consistency::Stale)) {
+            (Some(of_leader), Some(usual)) if of_leader < usual => Consistency::Default,
+            _ => Consistency::Stale,
+        }
     }
 
     pub(super) async fn datacenters(&self) -> Result<Vec<String>, Failure> {

@@ -12,9 +12,10 @@ use super::actions;
 use super::banner::{describe_problem, is_server};
 use super::health::Status;
 use super::reader::{Failure, Reader};
+use super::search::Search;
 use super::urls::{Page, Place};
 use super::widgets::{
-    Content, Paged, ROWS, Row, Search, heading, link, list, load_error, name, nothing, number, search_field, table,
+    Content, Paged, ROWS, Row, breakable, heading, link, list, load_error, name, nothing, number, search_field, table,
 };
 
 /// Renders the servers page from whichever calls succeed. Operators need this page most when some calls fail.
@@ -180,14 +181,24 @@ const fn state_of(member: &Member) -> (Status, &'static str) {
 fn members(reader: &Reader<'_>, mut members: Vec<Member>) -> Html {
     let place = reader.place;
     let search = Search::of(place);
-    members.retain(|member| search.matches(&member.name) || search.matches(&member.address.to_string()));
+    members.retain(|member| {
+        search.matches_texts(&[&member.name, &SocketAddr::new(member.address, member.port).to_string()])
+    });
     members.sort_by_key(|member| (member.status == MemberStatus::Left, state_of(member).0, !is_server(member)));
     let paged = Paged::list(place, &members);
     let rows = html! {
         @for member in paged.rows {
             @let (status, state) = state_of(member);
             tr data-key=(name(&member.name)) {
-                td.title { (status.icon()) " " (link(&place.node(&member.name), &member.name)) }
+                td.title {
+                    (status.icon()) " "
+                    // The leader removes a member that has left from the catalog.
+                    @if member.status == MemberStatus::Left {
+                        span.whole { (breakable(&member.name)) }
+                    } @else {
+                        (link(&place.node(&member.name), &member.name))
+                    }
+                }
                 td.num.optional { (SocketAddr::new(member.address, member.port).to_string()) }
                 td { @if is_server(member) { "server" } @else { "client" } }
                 td { (state) }

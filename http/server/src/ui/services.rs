@@ -1,22 +1,23 @@
 //! Renders the service pages: the list of all services, and the instances of one service.
 
 use std::borrow::Cow;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use lictor_core::api::catalog::{Node, Service};
 use lictor_core::api::health::Instance;
 use lictor_core::case::same_name;
+use lictor_core::causes::{Affected, Fault, group_alike, marked};
 use maud::{Html, html};
 
-use super::health::{self, Checks, Onsets, Status};
+use super::health::{Checks, Onsets, Status};
 use super::lists::{self, Column};
 use super::reader::{Failure, Reader};
+use super::search::{Field, Search};
 use super::survey::Survey;
 use super::urls::Place;
 use super::widgets::{
-    Content, Paged, Search, count, heading, link, metadata, more, name, nothing, number, row_tags, shared_tags, tags,
+    Content, Paged, count, heading, link, metadata, more, name, nothing_chosen, number, row_tags, shared_tags, tags,
 };
 
 /// The maximum number of failure causes that a row lists. Also limits the number of nodes that are listed for each
@@ -41,20 +42,19 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
 /// Renders one page of the service list. Sorting the list needs only the failing checks, so a healthy service's
 /// instances are read only if the service appears on this page.
 async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
-    let (place, search) = (reader.place, Search::of(reader.place));
+    let (place, mut search) = (reader.place, Search::of(reader.place));
     let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0, |_| true))?;
     let mut found = Vec::new();
-    for (name, tags) in &names {
-        if search.matches(name) || tags.iter().any(|tag| search.matches(tag)) {
-            let affected = survey.report.services.get(name);
-            found.push((affected.map_or(Status::Passing, |it| Status::of_severity(it.severity)), (name, tags)));
-        }
+    for (name, tags) in search.filter(&names, service_fields) {
+        let affected = survey.report.service(name);
+        found.push((affected.map_or(Status::Passing, |it| Status::of_severity(it.severity)), (name, tags)));
     }
+    let (search, matches) = (&search, found.len());
     match lists::order(place).0 {
         "tags" => found.sort_by_key(|(_, (_, tags))| (tags.is_empty(), *tags)),
         // Within a state, the services with the fewest available instances come first.
         "state" => found.sort_by_cached_key(|(_, (name, _))| {
-            survey.report.services.get(*name).and_then(|it| it.availability).map_or(usize::MAX, |counts| counts.0)
+            survey.report.service(name).and_then(|it| it.availability).map_or(usize::MAX, |counts| counts.0)
         }),
         _ => {}
     }
@@ -62,14 +62,14 @@ async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     let paged = Paged::list(place, &found);
     let mut reads = Vec::new();
     for &(_, (name, tags)) in paged.rows {
-        reads.push(async move { Ok::<_, Failure>(row(place, name, tags, &reader.instances(name).await?)) });
+        reads.push(async move { Ok::<_, Failure>(row(place, search, name, tags, &reader.instances(name).await?)) });
     }
     let rows = try_join_all(reads).await?;
     let body = html! {
         (controls)
         (survey.caveat())
         @if rows.is_empty() {
-            (nothing(place, "services"))
+            (nothing_chosen(place, "service", matches))
         } @else {
             (lists::sortable(place, "Services", &COLUMNS, &html! { @for row in &rows { (row) } }))
         }
@@ -78,46 +78,47 @@ async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new("Services", &body))
 }
 
-fn row(place: &Place, service: &str, all_tags: &[String], instances: &[Instance]) -> Html {
+/// Returns what a search can match in a service's name and tags.
+pub(super) fn service_fields<'s>((name, tags): (&'s String, &'s Vec<String>)) -> Vec<Field<'s>> {
+    [Field::Name(name)].into_iter().chain(Field::tags(tags)).collect()
+}
+
+fn row(place: &Place, search: &Search, service: &str, all_tags: &[String], instances: &[Instance]) -> Html {
     let state = state_of(instances);
     html! {
         tr data-key=(name(service)) {
             td.title { (link(&place.service(service), service)) }
             td { (state.badge()) }
             td.num { @if !instances.is_empty() { (number(available(instances))) " of " (number(instances.len())) } }
-            td.optional.soft {
+            td.cause.optional.soft {
                 @match state {
                     _ if instances.is_empty() => "your token cannot read any node that runs this service",
                     Status::Unchecked => "an instance has no health check",
                     _ => (name(&describe_causes(instances))),
                 }
             }
-            td.tags.optional { (row_tags(all_tags, &Search::of(place))) }
+            td.tags.optional { (row_tags(all_tags, search)) }
         }
     }
 }
 
 /// Returns a service's overall status: `Critical` if the service is down, and `Warning` if it is degraded.
 fn state_of(instances: &[Instance]) -> Status {
-    match instances.iter().map(status_of).min() {
-        Some(Status::Critical) if available(instances) > 0 => Status::Warning,
-        worst => worst.unwrap_or(Status::Unchecked),
+    let deciding = instances.iter().filter_map(|instance| Status::of_instance(&instance.service, &instance.checks).1);
+    let faults: Vec<Fault> = deciding.filter_map(Fault::of).collect();
+    if faults.is_empty() {
+        return instances.iter().map(status_of).min().unwrap_or(Status::Unchecked);
     }
+    Status::of_severity(Affected::new(faults, Some(instances.len())).severity)
 }
 
-/// Describes the most frequent causes of failure, and the nodes that each cause affects.
+/// Describes the first causes of failure, and the nodes that each cause affects.
 fn describe_causes(instances: &[Instance]) -> String {
-    let mut causes: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for Instance { node, service, checks } in instances {
-        if let (_, Some(check)) = Status::of_instance(service, checks) {
-            causes.entry(health::reason(check)).or_default().insert(&node.name);
-        }
-    }
-    let mut causes: Vec<_> = causes.into_iter().collect();
-    causes.sort_by_key(|(_, nodes)| Reverse(nodes.len()));
-    let described = causes
-        .iter()
-        .map(|(cause, nodes)| format!("{}: {cause}", join_first(nodes.iter().map(|node| name(node)), ", ")));
+    let deciding = instances.iter().filter_map(|instance| Status::of_instance(&instance.service, &instance.checks).1);
+    let described = group_alike(deciding).into_iter().map(|(summary, checks)| {
+        let nodes: BTreeSet<&str> = checks.iter().map(|check| &*check.node).collect();
+        format!("{}: {}", join_first(nodes.into_iter().map(name), ", "), marked(checks[0], &summary))
+    });
     join_first(described.map(Cow::Owned), " · ")
 }
 
@@ -156,11 +157,13 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     }
     instances.sort_by_cached_key(status_of);
     queries.retain(|query| !query.name.is_empty() && same_name(&query.service.service, service));
-    let (search, shared) = (Search::of(reader.place), common_tags(&instances));
+    let (mut search, shared) = (Search::of(reader.place), common_tags(&instances));
     // The state filter counts an instance without checks as not failing.
     let rate = |instance| Some(status_of(instance)).filter(|it| *it != Status::Unchecked).unwrap_or(Status::Passing);
-    let mut found: Vec<_> = instances.iter().filter(|one| is_found(one, &search)).map(|one| (rate(one), one)).collect();
-    let controls = lists::select(reader.place, "Filter by ID, node, address or tag", &mut found);
+    let mut found: Vec<_> =
+        search.filter(&instances, instance_fields).into_iter().map(|one| (rate(one), one)).collect();
+    let matches = found.len();
+    let controls = lists::select(reader.place, "Filter by tag, key=value, ID, node or address", &mut found);
     let is_filtered = !search.is_empty() || !reader.place.state.is_empty();
     let paged = Paged::detail(reader.place, &found);
     let datacenter = if reader.visitor.is_local() { String::new() } else { format!("{}.", reader.place.datacenter) };
@@ -175,9 +178,9 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
         (heading("Instances", instances.len()))
         @if instances.len() > 1 || is_filtered { (controls) }
         @if found.is_empty() {
-            (nothing(reader.place, "instances"))
+            (nothing_chosen(reader.place, "instance", matches))
         } @else {
-            ul.cards.instances { @for (_, one) in paged.rows { (instance(reader, &onsets, one, &shared)) } }
+            ul.cards.instances { @for (_, one) in paged.rows { (instance(reader, &onsets, &search, one, &shared)) } }
         }
         (paged.links)
         @if !queries.is_empty() {
@@ -201,18 +204,23 @@ fn common_tags(instances: &[Instance]) -> BTreeSet<&str> {
     sets.reduce(|common, own| &common & &own).unwrap_or_default()
 }
 
-/// Returns whether a search matches an instance's ID, address, tags or metadata, or the name or metadata of its node.
-fn is_found(instance: &Instance, search: &Search) -> bool {
+/// Returns what a search can match in an instance: its ID, address, tags and metadata, and its node's name and metadata.
+pub(super) fn instance_fields(instance: &Instance) -> Vec<Field<'_>> {
     let Instance { node, service, .. } = instance;
-    [&service.id, &node.name, &address(service, node)].iter().any(|text| search.matches(text))
-        || tags_of(instance).any(|tag| search.matches(tag))
-        || search.matches_metadata(&service.meta)
-        || search.matches_metadata(&node.meta)
+    let details = [Cow::from(&service.id), Cow::from(&node.name), Cow::from(address(service, node))];
+    let metadata = Field::metadata(&service.meta).chain(Field::metadata(&node.meta));
+    details.into_iter().map(Field::Detail).chain(tags_of(instance).map(Field::Tag)).chain(metadata).collect()
 }
 
-/// Renders a service instance with its failing checks, and without the `shared` tags. The other checks and the metadata
-/// are collapsed.
-fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance, shared: &BTreeSet<&str>) -> Html {
+/// Renders a service instance with its failing checks, and without the `shared` tags. The other checks are collapsed,
+/// and so is the metadata that does not match `search`.
+fn instance(
+    reader: &Reader<'_>,
+    onsets: &Onsets,
+    search: &Search,
+    instance: &Instance,
+    shared: &BTreeSet<&str>,
+) -> Html {
     let Instance { node, service, checks } = instance;
     let own_tags: Vec<_> = tags_of(instance).filter(|tag| !shared.contains(tag)).collect();
     let (status, checks) = (status_of(instance), Checks::of(checks));
@@ -229,7 +237,7 @@ fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance, shared: &
                 (status.icon())
                 span.name {
                     strong { (name(&service.id)) } span.soft { " on " } (link(&reader.place.node(&node.name), &node.name))
-                    (tags(&own_tags))
+                    (tags(&own_tags)) (tags(&search.found_metadata([&service.meta, &node.meta])))
                 }
                 span.num { (address(service, node)) }
             }

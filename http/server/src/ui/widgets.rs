@@ -10,6 +10,7 @@ use warp::http::StatusCode;
 
 use super::clock::Moment;
 use super::reader::Failure;
+use super::search::{Field, Search};
 use super::urls::Place;
 
 /// The number of rows on one page of a list.
@@ -66,30 +67,6 @@ pub(super) fn load_error(failure: &Failure) -> Html {
     html! { p.notice.warn { "Cannot load this data: " (failure.to_string()) "." } }
 }
 
-/// A case-insensitive substring search.
-#[derive(Clone)]
-pub(super) struct Search(String);
-
-impl Search {
-    pub(super) fn of(place: &Place) -> Self {
-        Self(place.search.to_lowercase())
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn matches(&self, text: &str) -> bool {
-        self.is_empty() || text.to_lowercase().contains(&self.0)
-    }
-
-    /// Returns whether a metadata value matches. A search that contains `=` also matches pairs as `key=value`.
-    pub(super) fn matches_metadata(&self, meta: &BTreeMap<String, String>) -> bool {
-        let has_key = self.0.contains('=');
-        meta.iter().any(|(key, value)| self.matches(value) || has_key && self.matches(&format!("{key}={value}")))
-    }
-}
-
 /// Renders the search field that filters a page's list.
 pub(super) fn search_field(place: &Place, label: &str) -> Html {
     let (path, query_name) = place.path();
@@ -109,6 +86,23 @@ pub(super) fn nothing(place: &Place, things: &str) -> Html {
     html! {
         p.empty {
             "No " (things) @if place.search.is_empty() { " to show." } @else { " match “" (place.search) "”." }
+        }
+    }
+}
+
+/// Renders the message for a list that is empty after its filter by state or subject. `hidden` is the number of rows
+/// that only this filter has removed, and `thing` is the singular noun for a row.
+pub(super) fn nothing_chosen(place: &Place, thing: &str, hidden: usize) -> Html {
+    let all = Place { state: String::new(), list_page: 0, detail_page: 0, ..place.clone() };
+    html! {
+        @if hidden == 0 {
+            (nothing(place, &format!("{thing}s")))
+        } @else {
+            p.empty {
+                "The selected filter hides " (count(hidden, thing))
+                @if !place.search.is_empty() { " matching “" (place.search) "”" } ". "
+                a href=(all) { "Show all" }
+            }
         }
     }
 }
@@ -233,7 +227,7 @@ pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Html {
 /// Renders the few tags that fit into a table row: those that match `search`, and then the short ones.
 pub(super) fn row_tags<T: AsRef<str>>(tags: &[T], search: &Search) -> Html {
     let all = || tags.iter().map(T::as_ref);
-    let is_found = |tag: &&str| !search.is_empty() && search.matches(tag);
+    let is_found = |tag: &&str| search.finds(&Field::Tag(tag));
     let labels = all().filter(|tag| tag.len() <= LABEL_BYTES && !is_found(tag));
     let mut shown: Vec<_> = all().filter(is_found).chain(labels).take(ROW_TAGS).collect();
     if shown.is_empty() {
@@ -349,7 +343,7 @@ mod tests {
     #[test]
     fn row_shows_matching_and_short_tags() {
         let rule = "traefik.http.routers.shop.rule=Host(`shop.example.com`)";
-        let shown = |tags: &[&str], search: &str| row_tags(tags, &Search(search.to_owned())).into_string();
+        let shown = |tags: &[&str], search: &str| row_tags(tags, &Search::parse(search)).into_string();
         let unfiltered = shown(&[rule, "prod"], "");
         assert!(unfiltered.contains("prod") && !unfiltered.contains(rule) && unfiltered.contains("and 1 more"));
         assert!(shown(&["a", "b", "c", "d", rule], "host(").contains(rule));

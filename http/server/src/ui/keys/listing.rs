@@ -16,8 +16,9 @@ use super::{search, size};
 use crate::ui::editor::diff::as_text;
 use crate::ui::lists::{self, Column};
 use crate::ui::reader::{Failure, Reader};
+use crate::ui::search::Search;
 use crate::ui::urls::{Page, Place};
-use crate::ui::widgets::{Paged, Search, clip, count, link, load_error, moment, nothing, search_field};
+use crate::ui::widgets::{Paged, clip, count, link, load_error, moment, nothing, search_field};
 
 /// The length of a value's preview in bytes. The preview shows the start of the value.
 const PREVIEW_BYTES: usize = 160;

@@ -24,7 +24,10 @@ fn draw_catalog(rng: &mut Rng) -> Catalog {
             if rng.one_in(rarity) {
                 let status = (*rng.pick(&[CRITICAL, CRITICAL, CRITICAL, WARNING, PASSING, "unknown"])).to_owned();
                 let service_id = if rng.one_in(4) { owner.service_id.to_uppercase() } else { owner.service_id.clone() };
-                catalog.checks.push(Arc::new(Check { id: id.to_owned(), status, service_id, ..owner.clone() }));
+                let output = (*rng.pick(&["full", "full", "refused", "slow"])).to_owned();
+                let notes = output.clone();
+                let check = Check { id: id.to_owned(), status, service_id, output, notes, ..owner.clone() };
+                catalog.checks.push(Arc::new(check));
             }
         }
     };
@@ -50,6 +53,7 @@ fn line_of(cause: &Cause) -> Line {
         severity: cause.severity.name(),
         fault: cause.fault,
         is_node: cause.is_node(),
+        summary: cause.summary.clone(),
         checks: cause.checks.clone(),
         services: cause.services.clone(),
     }

@@ -42,11 +42,12 @@ pub(super) struct Catalog {
 }
 
 /// One cause in a report.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) severity: &'static str,
     pub(super) fault: Fault,
     pub(super) is_node: bool,
+    pub(super) summary: String,
     pub(super) checks: Vec<Arc<Check>>,
     pub(super) services: Vec<String>,
 }
@@ -100,8 +101,8 @@ impl Catalog {
             let healthy = self.totals.get(&name).map(|total| total.saturating_sub(faults.len()));
             let availability = healthy.map(|healthy| (healthy + count(Fault::Warning), healthy + faults.len()));
             let severity = match availability {
-                _ if count(Fault::Maintenance) == faults.len() => "maintenance",
                 Some((0, _)) => "down",
+                _ if count(Fault::Maintenance) == faults.len() => "maintenance",
                 _ => "degraded",
             };
             (name, (severity, availability))
@@ -125,17 +126,31 @@ impl Catalog {
         };
         for name in ratings.keys() {
             let checks = self.failing_in_services().filter(|check| check.service_name == *name && is_shown(check));
-            let (failed, planned) = checks.cloned().partition(|check| fault(check) != Fault::Maintenance);
-            for checks in [failed, planned] {
+            let mut alike: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for check in checks {
+                alike.entry((fault(check), &check.output)).or_default().push(Arc::clone(check));
+            }
+            let mut groups: Vec<_> = alike.into_values().collect();
+            groups.sort_by_key(|checks| Reverse(checks.len()));
+            for checks in groups {
                 lines.extend(line(checks, BTreeSet::from([name.clone()]), &ratings));
             }
         }
         lines.sort_by_key(|line| {
             let available = || ratings[&line.services[0]].1.map_or(usize::MAX, |(available, _)| available);
             let severity = SEVERITIES.iter().position(|severity| *severity == line.severity);
-            (severity, !line.is_node, line.fault, (!line.is_node).then(available), Reverse(line.services.len()))
+            let impact = ((!line.is_node).then(available), Reverse(line.services.len()));
+            (severity, line.fault == Fault::Maintenance, !line.is_node, line.fault, impact)
         });
-        lines
+
+        // A service's causes after its third go to the end.
+        let is_surplus = |position: usize| {
+            let is_of_service = |other: &&Line| !other.is_node && other.services == lines[position].services;
+            !lines[position].is_node && lines[..position].iter().filter(is_of_service).count() >= 3
+        };
+        let mut positions: Vec<usize> = (0..lines.len()).collect();
+        positions.sort_by_key(|position| is_surplus(*position));
+        positions.into_iter().map(|position| lines[position].clone()).collect()
     }
 }
 
@@ -148,9 +163,11 @@ fn line(mut checks: Vec<Arc<Check>>, services: BTreeSet<String>, ratings: &BTree
     }
     let (down, others): (Vec<_>, Vec<_>) = services.into_iter().partition(|name| ratings[name].0 == "down");
     let severity = match fault {
-        Fault::Maintenance => "maintenance",
+        Fault::Maintenance if down.is_empty() => "maintenance",
         _ if fault == Fault::Warning || down.is_empty() => "degraded",
         _ => "down",
     };
-    Some(Line { severity, fault, is_node, checks, services: [down, others].concat() })
+    // The drawn checks have one word as both their output and their notes.
+    let summary = if fault == Fault::Dead { "the node is not responding".to_owned() } else { checks[0].output.clone() };
+    Some(Line { severity, fault, is_node, summary, checks, services: [down, others].concat() })
 }

@@ -7,17 +7,16 @@ use lictor_core::rng::Rng;
 
 use crate::harness::{CheckOutcome, RngExt as _};
 
-/// The length limit for quoting a line of health check output in full, in bytes. `SUMMARY_BYTES` is the limit for the
-/// check's whole summary.
-const LINE_BYTES: usize = 60;
+/// The maximum length of a summary in bytes, excluding the ellipsis.
 const SUMMARY_BYTES: usize = 160;
 
 pub(crate) fn check(rng: &mut Rng) -> CheckOutcome {
     let mut check = Check { name: "Disk".to_owned(), status: CRITICAL.to_owned(), ..Check::default() };
-    let length = *rng.pick(&[8, 53, 54, 55, 159, 160, 161, 300]);
+    let length = *rng.pick(&[8, 60, 153, 154, 155, 159, 160, 161, 300]);
     let reason = "r".repeat(length - 4) + *rng.pick(&["éé", "ré", "rrrr"]);
     let (before, after) = (*rng.pick(&["", "\n  \n\t"]), *rng.pick(&["", " \nmore: lines"]));
-    check.output = format!("{before}dial: {reason}{}{after}", rng.pick(&["", " Output: a: body"]));
+    let (start, body) = *rng.pick(&[("disk", ""), ("HTTP GET", " Output: a: body")]);
+    check.output = format!("{before}{start}: {reason}{body}{after}");
     let mut expected = match rng.below(10) {
         0 => {
             SERF_CHECK_ID.clone_into(&mut check.id);
@@ -37,8 +36,7 @@ pub(crate) fn check(rng: &mut Rng) -> CheckOutcome {
             before.clone_into(&mut check.output);
             "Disk has no output".to_owned()
         }
-        _ if "dial: ".len() + reason.len() <= LINE_BYTES => format!("dial: {reason}"),
-        _ => reason,
+        _ => format!("{start}: {reason}"),
     };
     if expected.len() > SUMMARY_BYTES {
         while expected.len() > SUMMARY_BYTES {
