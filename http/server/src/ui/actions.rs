@@ -18,8 +18,8 @@ use maud::{Html, html};
 
 use super::forms::{self, Form, Submitted, conflict, done, hidden, hidden_name};
 use super::reader::{Failure, Reader, Visitor};
-use super::urls::Page;
-use super::widgets::{Content, confirmed, name};
+use super::urls::{Page, Place};
+use super::widgets::{confirmed, name};
 use crate::response::Refusal;
 
 /// The component that keeps a node's registrations up to date.
@@ -92,29 +92,50 @@ impl Target {
         confirmed(reader.place, "Start maintenance", &effect, &fields)
     }
 
-    /// Renders the CLI commands for this target. The user can run them on the agent that owns the target.
+    /// Returns the commands for this target, each with its purpose. Returns `None` if the service's ID cannot be pasted.
+    fn commands(&self) -> Option<Vec<(&'static str, String)>> {
+        let id = shell_word(&self.service)?;
+        let selector = if self.service.is_empty() { String::new() } else { format!(" -service={id}") };
+        let mut commands = vec![
+            ("To start maintenance:", format!("lictor maint -enable{selector} -reason='Planned maintenance'")),
+            ("To end maintenance:", format!("lictor maint -disable{selector}")),
+        ];
+        if !self.service.is_empty() {
+            commands.push(("To deregister the instance:", format!("lictor services deregister -id={id}")));
+        }
+        Some(commands)
+    }
+
+    /// Renders the commands that the user can run on the agent that owns the target. They are alternatives, so each has
+    /// its own block.
     fn instructions(&self) -> Html {
-        let service = format!("'{}'", name(&self.service).replace('\'', r"'\''"));
         html! {
             details.confirm name="confirm" {
                 summary { @if self.service.is_empty() { "Maintenance…" } @else { "Maintenance or deregistration…" } }
                 div.explanation {
                     p {
                         "The agent on " (name(&self.node)) " owns this registration, and would undo a change made here. "
-                        "Use that agent's web UI, or run on its machine:"
+                        "Use that agent's web UI, or run a command on its machine."
                     }
-                    pre {
-                        @if self.service.is_empty() {
-                            "lictor maint -enable\nlictor maint -disable"
-                        } @else {
-                            "lictor maint -enable -service=" (service) "\nlictor maint -disable -service=" (service)
-                            "\nlictor services deregister -id=" (service)
-                        }
+                    @match self.commands() {
+                        Some(commands) => @for (purpose, command) in commands { p.soft { (purpose) } pre { (command) } },
+                        None => p.soft { "No command is shown, because the instance's ID is very long or contains control characters." },
                     }
                 }
             }
         }
     }
+}
+
+/// Quotes a text for POSIX shells and fish. Returns `None` if a page would shorten the text, or if a terminal would
+/// interpret a part of it.
+fn shell_word(text: &str) -> Option<String> {
+    if name(text) != text || text.contains(char::is_control) {
+        return None;
+    }
+    // Backslashes go outside the quotes, because fish interprets them even within single quotes.
+    let parts: Vec<_> = text.split('\'').map(|part| part.replace('\\', r"'\\'")).collect();
+    Some(format!("'{}'", parts.join(r"'\''")))
 }
 
 /// Renders the action buttons for a node. `checks` are the node's health checks.
@@ -203,32 +224,38 @@ pub(super) async fn submit(visitor: Visitor<'_>, form: &Form<'_>) -> Result<Subm
         }
         "deregister" => {
             let target = target()?;
-            let next = place.to(if target.service.is_empty() { Page::Nodes(None) } else { Page::Services(None) });
+            let next = page_after_deregistration(visitor, &target).await;
             ("Deregistering", deregister(visitor, &target).await, done(&next, "deregistered"))
         }
         "resume" => ("Ending maintenance", maintain(visitor, &target()?, false, "").await, done(place, "resumed")),
         "pause" => {
-            let (target, reason) = (target()?, form.optional("reason")?);
-            match maintain(visitor, &target, true, &reason).await {
-                Err(failure) if !reason.is_empty() => return Ok(keep_reason(visitor, &target, &reason, &failure)),
-                result => ("Starting maintenance", result, done(place, "paused")),
-            }
+            let reason = form.optional("reason")?;
+            let result = maintain(visitor, &target()?, true, &reason).await;
+            ("Starting maintenance", result.map_err(|failure| with_reason(failure, &reason)), done(place, "paused"))
         }
         _ => return Err(forms::malformed()),
     };
     Ok(result.map_or_else(|failure| forms::failed(what, &failure), |()| then))
 }
 
-/// Renders the maintenance form again after a failure, preserving the reason that the user typed.
-fn keep_reason(visitor: Visitor<'_>, target: &Target, reason: &str, failure: &Failure) -> Submitted {
-    let fields = html! {
-        (target.fields("pause"))
-        (forms::text_field("reason", "Reason (optional)", reason, ""))
-        div.buttons { button.primary { "Start maintenance" } a href=(visitor.place) data-discards { "Cancel" } }
-    };
-    let body = html! { (forms::unsaved(failure)) (forms::draft_form(visitor.place, true, &fields)) };
-    let content = Content::new(&format!("Maintenance of {}", target.label()), &body);
-    Submitted::Shown(Content { status: failure.status(), ..content })
+/// Adds the user's `reason` to a failure, because a browser without scripts would lose that text.
+fn with_reason(failure: Failure, reason: &str) -> Failure {
+    if reason.is_empty() {
+        return failure;
+    }
+    Failure::Other(failure.status(), format!("{} Your reason was “{reason}”", forms::sentence(&failure)))
+}
+
+/// Returns the page to show after `target` has been deregistered: the current page if its subject remains, or else the list.
+async fn page_after_deregistration(visitor: Visitor<'_>, target: &Target) -> Place {
+    let place = visitor.place;
+    if target.service.is_empty() {
+        return place.to(Page::Nodes(None));
+    }
+    let Page::Services(Some(service)) = &place.page else { return place.clone() };
+    let instances = Reader::new(visitor).instances(service).await.unwrap_or_default();
+    let is_target = |it: &Instance| it.service.id == target.service && same_name(&it.node.name, &target.node);
+    if instances.iter().all(is_target) { place.to(Page::Services(None)) } else { place.clone() }
 }
 
 async fn force_leave(visitor: Visitor<'_>, node: String) -> Result<(), Failure> {
@@ -256,6 +283,8 @@ struct Found {
     owner: Owner,
     node: Arc<Node>,
     service: Option<Arc<Service>>,
+    /// The checks of the node and of its services, according to the catalog.
+    checks: Vec<Arc<Check>>,
 }
 
 /// Reads the target node or service instance from the leader. Fails if the target does not exist, or if another running
@@ -279,7 +308,7 @@ async fn find(visitor: Visitor<'_>, target: &Target) -> Result<Found, Failure> {
             "the agent on {} owns this registration and would undo the change: use that agent's web UI",
             name(&target.node)
         ))),
-        owner => Ok(Found { owner, node: found.node, service }),
+        owner => Ok(Found { owner, node: found.node, service, checks: checks.value }),
     }
 }
 
@@ -298,8 +327,34 @@ async fn deregister(visitor: Visitor<'_>, target: &Target) -> Result<(), Failure
     forms::apply(visitor, request).await
 }
 
+/// Returns the reason for the target's current maintenance, or `None` if the target is not in maintenance.
+async fn current_reason(visitor: Visitor<'_>, target: &Target, found: &Found) -> Option<String> {
+    let id = target.maintenance_check();
+    // The catalog lags behind the agent. It is the fallback, because the agent's list of checks may be blocked.
+    if found.owner == Owner::ThisAgent
+        && let Ok(Response::LocalChecks(checks)) = visitor.send(agent::Request::Checks.into()).await
+    {
+        return checks.into_iter().find(|check| same_name(&check.id, &id)).map(|check| check.notes);
+    }
+    found.checks.iter().find(|check| same_name(&check.id, &id)).map(|check| check.notes.clone())
+}
+
+/// Starts or ends maintenance. Fails if someone else has done so first, because the request would then succeed without
+/// the effect that the user expects.
 async fn maintain(visitor: Visitor<'_>, target: &Target, enable: bool, reason: &str) -> Result<(), Failure> {
-    let (Found { owner, node, service }, reason) = (find(visitor, target).await?, reason.to_owned());
+    let found = find(visitor, target).await?;
+    match current_reason(visitor, target, &found).await {
+        Some(theirs) if enable => {
+            let why =
+                if theirs.is_empty() { String::new() } else { format!(", with the reason “{}”", name(&theirs)) };
+            return Err(conflict(format!("{} is already in maintenance{why}", target.label())));
+        }
+        None if !enable => return Err(conflict(format!("{} is not in maintenance", target.label()))),
+        _ => {}
+    }
+
+    let Found { owner, node, service, .. } = found;
+    let reason = reason.to_owned();
     let request = match (owner, service) {
         (Owner::ThisAgent, None) => agent::Request::NodeMaintenance { enable, reason }.into(),
         (Owner::ThisAgent, Some(service)) => {

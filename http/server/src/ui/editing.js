@@ -1,4 +1,4 @@
-// The script for the forms that change data: JSON highlighting in the key editor, buttons that select an action, import and export.
+// The script for the forms that change data: JSON highlighting in the key editor, import and export.
 // The agent checks every form again, so nothing here is needed for safety.
 "use strict";
 
@@ -10,21 +10,15 @@
   /** A JSON string with the colon that makes it a member name, or a number or a literal. */
   const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"?)(\s*:)?|-?\d[\d.eE+-]*|\b(?:true|false|null)\b/g;
 
-  /** Returns the functions that lictor.js exports. */
+  /** Returns the functions that the main script exports. */
   function lictor() {
-    /** @typedef {{token(): string, go(url: string, options: {form: URLSearchParams}): void}} Exports */
+    /** @typedef {{token(): string, report(text: string, kind?: string): void}} Exports */
     return /** @type {{lictor: Exports}} */ (/** @type {unknown} */ (window)).lictor;
   }
 
-  /** @param {string} className @param {string} textContent @param {string} tag */
-  function element(className, textContent, tag = "span") {
-    return Object.assign(document.createElement(tag), { className, textContent });
-  }
-
-  /** Shows an error above the page. @param {string} text */
-  function fail(text) {
-    document.getElementById("flash")?.replaceChildren(element("notice bad", text, "p"));
-    scrollTo(0, 0);
+  /** @param {string} className @param {string} textContent */
+  function element(className, textContent) {
+    return Object.assign(document.createElement("span"), { className, textContent });
   }
 
   // JSON
@@ -72,17 +66,34 @@
 
   // Import and export
 
-  /** Loads a file into the import form. Windows tools may have saved it as UTF-16. @param {File} file */
-  async function loadFile(file) {
-    if (file.size > IMPORT_BYTES) return fail("The file is larger than 2 MiB. Use lictor kv import.");
+  /** The text that the last file has put into the import form. */
+  let loadedText = "";
+
+  /** Returns a file's text. Windows tools may have saved it as UTF-16. Throws a message for the user. @param {File} file */
+  async function readText(file) {
+    if (file.size > IMPORT_BYTES) throw new RangeError("The file is larger than 2 MiB. Use lictor kv import.");
     try {
       const bytes = new Uint8Array(await file.arrayBuffer());
       const encoding = bytes[0] === 0xff ? "utf-16le" : bytes[0] === 0xfe ? "utf-16be" : "utf-8";
-      const area = /** @type {HTMLTextAreaElement} */ (document.getElementById("data"));
-      area.value = new TextDecoder(encoding, { fatal: true }).decode(bytes);
+      return new TextDecoder(encoding, { fatal: true }).decode(bytes);
     } catch {
-      fail("The file could not be read as text. Save it as UTF-8.");
+      throw new RangeError("The file could not be read as text. Save it as UTF-8.");
     }
+  }
+
+  /** Loads the chosen file into the import form, in place of the previous file. @param {HTMLInputElement} chooser @param {File} file */
+  async function loadFile(chooser, file) {
+    const area = /** @type {HTMLTextAreaElement} */ (document.getElementById("data"));
+    if (area.value === loadedText) area.value = "";
+    try {
+      area.value = await readText(file);
+      loadedText = area.value;
+      lictor().report("");
+    } catch (error) {
+      chooser.value = "";
+      lictor().report(/** @type {Error} */ (error).message);
+    }
+    area.dispatchEvent(new Event("input", { bubbles: true }));
   }
 
   /** Downloads an export. A plain link would not send the token. @param {HTMLAnchorElement} link */
@@ -90,12 +101,12 @@
     try {
       const token = lictor().token();
       const response = await fetch(link.href, { headers: token ? { "X-Consul-Token": token } : {}, cache: "no-store" });
-      if (!response.ok) return fail(`Exporting failed: ${(await response.text()).slice(0, 300)}.`);
+      if (!response.ok) return lictor().report(`Exporting failed: ${(await response.text()).slice(0, 300)}.`);
       const href = URL.createObjectURL(await response.blob());
       Object.assign(document.createElement("a"), { href, download: link.download }).click();
       setTimeout(() => URL.revokeObjectURL(href), 60_000);
     } catch {
-      fail("Exporting failed: the agent is not responding.");
+      lictor().report("Exporting failed: the agent is not responding.");
     }
   }
 
@@ -114,16 +125,9 @@
     true,
   );
 
-  // This runs before lictor.js looks for a draft, which it cannot recognize by a checkbox.
-  document.addEventListener(
-    "input",
-    ({ target }) => {
-      if (!(target instanceof HTMLInputElement)) return;
-      if (target.type === "checkbox") target.closest("#editor")?.setAttribute("data-unsaved", "");
-      if (target.id === "file" && target.files?.[0]) loadFile(target.files[0]);
-    },
-    true,
-  );
+  document.addEventListener("change", ({ target }) => {
+    if (target instanceof HTMLInputElement && target.id === "file" && target.files?.[0]) loadFile(target, target.files[0]);
+  });
 
   document.addEventListener("click", (event) => {
     const link = event.target instanceof Element && event.target.closest("#export");
@@ -131,18 +135,4 @@
     event.preventDefault();
     download(link);
   });
-
-  // A button with a name selects the form's action, so its value is sent with the fields.
-  document.addEventListener(
-    "submit",
-    (event) => {
-      const { submitter, target: form } = event;
-      if (!(submitter instanceof HTMLButtonElement && submitter.name && form instanceof HTMLFormElement)) return;
-      event.preventDefault();
-      if (document.documentElement.classList.contains("loading")) return;
-      const fields = [...new FormData(form, submitter)].map(([name, value]) => [name, String(value)]);
-      lictor().go(form.action, { form: new URLSearchParams(fields) });
-    },
-    true,
-  );
 })();

@@ -146,9 +146,10 @@ pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) ->
     let key = draft.map_or(prefix, |draft| &draft.key);
     let name = forms::text_field("key", "Key", &text(key), "Slashes separate folders.");
     let empty = Edit::default();
-    let editor = Editor { place, key, edit: draft.map_or(&empty, |draft| &draft.edit), draft }.render(&name, "Create");
     let conflict = html! { (link(&place.to(Page::Key(key.clone())), &text(key))) " already exists." };
-    html! { @if let Some(draft) = draft { (draft.notice(&conflict)) } (editor) }
+    let notice = forms::outcome(&draft.map_or_default(|draft| draft.notice(&conflict)));
+    let editor = Editor { place, key, edit: draft.map_or(&empty, |draft| &draft.edit), draft };
+    editor.render(&html! { (notice) (name) }, "Create")
 }
 
 /// Renders the editor for a key. `entry` is `None` if the key does not exist.
@@ -163,7 +164,7 @@ pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Op
             Hold::Review => {
                 let stored = entry.map_or(&[][..], |entry| &entry.value[..]);
                 let changes = diff::render(stored, draft.edit.value().as_bytes(), ["Stored value", "Your value"]);
-                html! { h2 { "Changes that are not saved yet" } (changes) (for_draft(place, draft)) }
+                with_outcome(place, draft, &html! { h2 { "Changes that are not saved yet" } (changes) })
             }
             Hold::Doubtful(_) | Hold::Failed(_) => for_draft(place, draft),
         },
@@ -183,8 +184,11 @@ pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Op
 
 /// Renders the editor with the submitted contents.
 pub(super) fn for_draft(place: &Place, draft: &Draft) -> Html {
-    let editor = Editor { place, key: &draft.key, edit: &draft.edit, draft: Some(draft) };
-    html! { (draft.notice(&html! { "someone else has changed this key." })) (editor.render(&html! {}, "Save")) }
+    with_outcome(place, draft, &draft.notice(&html! { "someone else has changed this key." }))
+}
+
+fn with_outcome(place: &Place, draft: &Draft, outcome: &Html) -> Html {
+    Editor { place, key: &draft.key, edit: &draft.edit, draft: Some(draft) }.render(&forms::outcome(outcome), "Save")
 }
 
 /// Renders an edit conflict: a diff between the stored value and the user's draft, followed by the editor form. The
@@ -196,14 +200,14 @@ fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Html {
     let editor = Editor { place, key: &draft.key, edit: &edit, draft: Some(draft) };
     let Some(entry) = entry else {
         let notice = forms::unsaved(&forms::conflict("someone else deleted this key while you were editing it"));
-        return html! { (notice) (editor.render(&html! {}, "Create it again")) };
+        return editor.render(&forms::outcome(&notice), "Create it again");
     };
     let why = "someone else changed this key while you were editing it. Their value was not overwritten";
-    html! {
+    let outcome = html! {
         (forms::unsaved(&forms::conflict(why)))
         div #theirs { (diff::render(&entry.value, edit.value().as_bytes(), ["Their value", "Your value"])) }
-        (editor.render(&html! {}, "Replace their value with mine"))
-    }
+    };
+    editor.render(&forms::outcome(&outcome), "Replace their value with mine")
 }
 
 /// The editor form for one key.
@@ -215,24 +219,24 @@ struct Editor<'e> {
 }
 
 impl Editor<'_> {
-    /// Renders the form. `name` is the markup shown above the value, and `action` is the label of the main button.
-    fn render(&self, name: &Html, action: &str) -> Html {
+    /// Renders the form. `above` is the markup shown above the value, and `action` is the label of the main button.
+    fn render(&self, above: &Html, action: &str) -> Html {
         let Self { place, key, edit, draft } = *self;
         let label = if draft.is_some() { "Your value" } else { "Value" };
         let fields = html! {
             (hidden("index", edit.index.0)) (hidden("flags", edit.flags)) (hidden("crlf", u8::from(edit.is_crlf)))
             @if edit.was_json { (hidden("json", 1)) }
-            (name)
+            (above)
             div.code data-json[edit.expects_json(key)] {
                 (forms::text_area("value", label, &edit.text, edit.text.lines().count().clamp(6, 22) + 2, ""))
                 pre #colours aria-hidden="true" {}
             }
             p.hint #syntax role="status" {}
-            div #outdated role="alert" {}
+            (forms::outdated("key"))
             div.buttons {
                 button.primary aria-keyshortcuts="Control+Enter" { (action) }
                 @if draft.is_some_and(|draft| matches!(draft.hold, Hold::Doubtful(_))) {
-                    button name="do" value="force" { "Save anyway" }
+                    button name="do" value="force" data-confirms { "Save anyway" }
                 }
                 @if edit.index != Index(0) { button name="do" value="review" { "Show changes" } }
                 @if draft.is_some() { a href=(place) data-discards { "Discard my changes" } }

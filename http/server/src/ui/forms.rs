@@ -123,7 +123,8 @@ pub(super) fn unexpected() -> Failure {
     Failure::Other(StatusCode::BAD_GATEWAY, "the agent returned an unexpected type of response".to_owned())
 }
 
-fn sentence(failure: &Failure) -> String {
+/// Returns a failure's text with one final period.
+pub(super) fn sentence(failure: &Failure) -> String {
     format!("{}.", failure.to_string().trim_end_matches('.'))
 }
 
@@ -196,6 +197,17 @@ pub(super) fn text_field(name: &str, label: &str, text: &str, hint: &str) -> Htm
             aria-describedby=[&described];
         @if let Some(id) = &described { p.hint id=(id) { (hint) } }
     }
+}
+
+/// Renders what a submission has led to, such as a refusal or a diff. It belongs inside the [`draft_form`], so that live
+/// updates hold it back with the draft. A change of token removes it.
+pub(super) fn outcome(content: &Html) -> Html {
+    html! { div.outcome { (content) } }
+}
+
+/// Renders the place in a [`draft_form`] where the script says that someone else has changed the `subject`.
+pub(super) fn outdated(subject: &str) -> Html {
+    html! { div #outdated role="alert" data-subject=(subject) {} }
 }
 
 /// Renders an editable form. Live updates do not replace the form if the user has typed in it or if `is_unsaved` is

@@ -4,6 +4,9 @@
 //! renders the page, and responds if the result differs from that content. Otherwise the agent repeats the page's reads
 //! as blocking queries, and renders the page again when one of them returns. The agent polls the banner at the same
 //! time. The response contains only the part that changed.
+//!
+//! A long poll cannot tell a hung agent from a quiet cluster, and a shorter one would render the page more often. The
+//! script therefore also requests an empty file every few seconds. After an outage, it requests the whole page.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};

@@ -33,14 +33,32 @@ pub(super) struct Asset {
 
 pub(super) const STYLE: Asset =
     Asset { name: "lictor.css", kind: "text/css; charset=utf-8", text: include_str!("lictor.css") };
-pub(super) const SCRIPT: Asset =
-    Asset { name: "lictor.js", kind: "text/javascript; charset=utf-8", text: include_str!("lictor.js") };
+/// The main script. Its parts are joined into one function, because it must run before the first paint, which a module
+/// does not.
+pub(super) const SCRIPT: Asset = Asset {
+    name: "lictor.js",
+    kind: "text/javascript; charset=utf-8",
+    text: concat!(
+        "\"use strict\";\n(() => {\n",
+        include_str!("script/frame.js"),
+        include_str!("script/morph.js"),
+        include_str!("script/drafts.js"),
+        include_str!("script/requests.js"),
+        include_str!("script/pages.js"),
+        include_str!("script/token.js"),
+        include_str!("script/events.js"),
+        "})();\n",
+    ),
+};
 pub(super) const EDITING_STYLE: Asset = Asset { name: "editing.css", text: include_str!("editing.css"), ..STYLE };
 pub(super) const EDITING_SCRIPT: Asset = Asset { name: "editing.js", text: include_str!("editing.js"), ..SCRIPT };
 const HANDOVER_SCRIPT: Asset = Asset { name: "handover.js", text: include_str!("handover.js"), ..SCRIPT };
 pub(super) const ICON: Asset = Asset { name: "lictor.svg", kind: "image/svg+xml", text: include_str!("lictor.svg") };
 
 const ASSETS: [Asset; 6] = [STYLE, SCRIPT, EDITING_STYLE, EDITING_SCRIPT, HANDOVER_SCRIPT, ICON];
+
+/// The name of an empty file that is never cached. The script requests it to detect a hung agent.
+const PROBE: &[u8] = b"probe.txt";
 
 /// A digest of all static files. An open browser tab compares digests to detect that the agent was upgraded.
 pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| format!("{:x}", digest(&ASSETS)));
@@ -62,6 +80,9 @@ pub(super) fn digest(value: &impl Hash) -> u64 {
 /// Returns the response for the static file at `path`, if there is one.
 pub(super) fn asset(path: &[u8]) -> Option<HttpResponse> {
     let name = path.strip_prefix(b"/ui/")?;
+    if name == PROBE {
+        return Some(unchanged());
+    }
     let asset = ASSETS.iter().find(|asset| asset.name.as_bytes() == name)?;
     Some(response(StatusCode::OK, asset.kind, "max-age=31536000, immutable", Bytes::from_static(asset.text.as_bytes())))
 }

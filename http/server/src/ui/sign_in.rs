@@ -72,7 +72,7 @@ fn fields(id: &str, refusal: &str) -> Html {
     html! {
         label for=(id) { "ACL token secret" }
         input id=(id) type="password" required pattern=r"\s*[!-~]+\s*" autocomplete="off";
-        p.soft { "The token is not saved. Your open tabs share it until you sign out or close the last tab." }
+        p.soft { "The token is not saved. All your open tabs use it until you sign out or close the last tab." }
         div id=(refusal) role="alert" {}
     }
 }

@@ -288,7 +288,14 @@ async fn form(
         links.push(choices(reader, Records::Roles, &fields.roles, &mut names).await);
     }
     let theirs = problem.and_then(|(_, theirs)| theirs);
+    let outcome = html! {
+        @if let Some((failure, _)) = problem { (forms::unsaved(failure)) }
+        @if let Some(theirs) = theirs {
+            (diff::render(theirs.outline(&names).as_bytes(), fields.outline(&names).as_bytes(), ["Their version", "Your version"]))
+        }
+    };
     let inputs = html! {
+        (forms::outcome(&outcome))
         (hidden("seen", theirs.unwrap_or(fields).seen))
         @if records != Records::Tokens { (text_field("title", "Name", &fields.name, "Letters, digits, - and _.")) }
         div.prose { (text_area("description", "Description", &fields.description, 2, "")) }
@@ -307,6 +314,7 @@ async fn form(
                 "Valid only in " (place.datacenter)
             }
         }
+        (forms::outdated(noun(records)))
         div.buttons {
             button.primary {
                 @if theirs.is_some() { "Replace their version with mine" } @else if id.is_some() { "Save" } @else { "Create" }
@@ -314,13 +322,7 @@ async fn form(
             a href=(place.to(Page::Access(records, id))) data-discards { "Cancel" }
         }
     };
-    let body = html! {
-        @if let Some((failure, _)) = problem { (forms::unsaved(failure)) }
-        @if let Some(theirs) = theirs {
-            (diff::render(theirs.outline(&names).as_bytes(), fields.outline(&names).as_bytes(), ["Their version", "Your version"]))
-        }
-        div.record { (forms::draft_form(place, problem.is_some(), &inputs)) }
-    };
+    let body = html! { div.record { (forms::draft_form(place, problem.is_some(), &inputs)) } };
     let content = Content::new(&format!("{} {}", if id.is_some() { "Edit" } else { "New" }, noun(records)), &body);
     Content { status: problem.map_or(content.status, |(failure, _)| failure.status()), ..content }
 }

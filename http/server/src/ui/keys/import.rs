@@ -235,6 +235,7 @@ fn form_page(place: &Place, folder: &Key, fields: &Fields, plan: Option<&Plan>, 
     let writes = plan.map_or(0, |plan| plan.writes.len());
     let is_elsewhere = plan.is_some_and(|plan| !plan.folder.starts_with(folder));
     let inputs = html! {
+        (forms::outcome(notice))
         @if let Some(plan) = plan {
             div data-confirms {
                 (plan.render()) (hidden("seen", plan.digest()))
@@ -256,7 +257,7 @@ fn form_page(place: &Place, folder: &Key, fields: &Fields, plan: Option<&Plan>, 
             a href=(place.to(Page::Folder(folder.clone()))) data-discards { "Cancel" }
         }
     };
-    Content::new("Import keys", &html! { (notice) (forms::draft_form(place, !fields.data.is_empty(), &inputs)) })
+    Content::new("Import keys", &forms::draft_form(place, !fields.data.is_empty(), &inputs))
 }
 
 /// Renders the empty import form of a folder.
