@@ -97,6 +97,7 @@ mod ui;
 mod ui_actions;
 mod ui_actions_keys;
 mod ui_browser;
+mod ui_browser_causes;
 mod ui_browser_folders;
 mod ui_overview;
 mod ui_proxy;

@@ -177,7 +177,7 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     visit(&tab, "nav >> text=Servers", "Servers");
     tab.wait_for_text("main", "No leader is responding");
     visit(&tab, "nav >> text=Services", "Services");
-    tab.wait_for_text("td", "worker: connection refused");
+    tab.wait_for_text("td", &format!("worker: {REFUSED}"));
     tab.wait_for_text("#last-known", "Current health is unknown");
 
     s1.end(Signal::KILL);

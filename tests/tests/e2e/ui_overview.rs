@@ -10,7 +10,7 @@ use crate::ui_browser::{
 };
 
 /// Returns the texts of all elements that match a CSS selector.
-fn texts(tab: &Tab<'_>, selector: &str) -> Vec<String> {
+pub(crate) fn texts(tab: &Tab<'_>, selector: &str) -> Vec<String> {
     let script = format!("[...document.querySelectorAll({})].map((it) => it.textContent.trim())", json!(selector));
     serde_json::from_value(tab.evaluate(&script)).unwrap()
 }
