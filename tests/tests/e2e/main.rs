@@ -99,6 +99,7 @@ mod ui_actions_keys;
 mod ui_browser;
 mod ui_browser_causes;
 mod ui_browser_folders;
+mod ui_browser_pages;
 mod ui_overview;
 mod ui_proxy;
 mod upgrade;

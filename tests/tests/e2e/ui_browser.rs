@@ -158,9 +158,12 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     tab.wait_for_text("details[open] summary:focus", "2 passing checks");
     tab.click("summary:focus");
 
-    // Kill the leader first, unless the tab is connected to it.
+    // Kill the leader first, unless the tab is connected to it. An open panel does not keep the table from showing that.
+    navigate(&tab, "/ui/dc1/servers", "Servers");
+    tab.click("summary:has-text('Make leader') >> nth=0");
     let mut others = vec![s2, s3];
     drop(others.remove(leader(&s1, &others).unwrap_or(0)));
+    tab.wait_for_text("tr", "silent since");
     tab.wait_for_text("#banner", "1 of 3 servers is not healthy. Writes work, but will stop if one more server fails.");
     tab.wait_for_text("#banner", "silent since");
     visit(&tab, "nav >> text=Overview", "Overview");
