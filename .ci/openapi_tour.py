@@ -61,6 +61,7 @@ NAMES = {
 }
 # The parameters of the operations that need some, by the start of the path. `{index}` is a recent index.
 QUERIES = {
+    "acl/check": "?permission=key:read&name=app/counter",
     "agent/maintenance": "?enable=false",
     "agent/service/maintenance/": "?enable=false",
     "changes": "?prefix=app/&service=web",

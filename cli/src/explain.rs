@@ -3,7 +3,7 @@
 
 use hyper::StatusCode;
 
-use crate::client::Refusal;
+use crate::client::{Error, Refusal};
 use crate::hint;
 
 /// Prints the hint for an error message, if there is one.
@@ -14,6 +14,19 @@ pub(crate) fn failure(message: &str) {
     let refusal = Refusal::last().filter(|refusal| is_reported(refusal, message));
     if let Some(text) = unreachable_agent(message).or_else(|| refused(&refusal?, message)) {
         hint::hint(text);
+    }
+}
+
+/// Explains the failure of an endpoint that release 0.8 has added, if the agent or a server is too old for it.
+pub(crate) fn needs_upgrade(error: &Error) -> Option<String> {
+    match error {
+        Error::Status { status: StatusCode::NOT_FOUND, .. } => {
+            Some("The agent is too old for this. Select an agent of release 0.8 or later with -http-addr".to_owned())
+        }
+        Error::Status { text, .. } if text.contains("requires all servers to be upgraded") => {
+            Some(format!("The servers need release 0.8 or later ({})", crate::line::one_line(text)))
+        }
+        _ => None,
     }
 }
 

@@ -15,6 +15,10 @@ use crate::missing::{self, MissingOption};
 /// The commands that take another command line as their arguments. That command line can have its own options.
 const RUN_OTHER_COMMANDS: [&str; 3] = ["exec", "lock", "watch"];
 
+/// The commands whose options may also follow their arguments. Consul has none of them, so no script can rely on such
+/// an option being an argument.
+const TAKE_LATE_OPTIONS: [&str; 3] = ["health", "locks", "acl check"];
+
 /// Groups of synonymous subcommand names, as used by other tools. Error messages use these groups to suggest the right
 /// subcommand.
 const SYNONYMS: [&[&str]; 6] = [
@@ -67,6 +71,8 @@ pub(crate) fn read(definition: &Command, line: Vec<OsString>) -> Result<CommandL
         } else if command.has_subcommands() {
             command = command.find_subcommand(text).ok_or_else(|| unknown_command(command, &parsed.path, text))?;
             parsed.path.push(text.to_owned());
+            parsed.args.push(word);
+        } else if TAKE_LATE_OPTIONS.contains(&parsed.path.join(" ").as_str()) {
             parsed.args.push(word);
         } else {
             return Ok(all_arguments(parsed, command, word, line));

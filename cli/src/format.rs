@@ -1,8 +1,13 @@
 //! The `-format` option of commands that list or show something.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use crate::line::{printable, printable_json};
+
+/// The warning for the result of a stale read while the server knows no leader.
+pub(crate) const NO_LEADER: &str = "Warning: the server knows no leader, so this state may be outdated.";
 
 /// Output format of a command. Add it to the command's arguments with `#[command(flatten)]`.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -38,6 +43,15 @@ pub(crate) fn printable_bytes(bytes: &[u8]) -> Vec<u8> {
         escaped.extend(printable(chunk.valid()).bytes().chain(chunk.invalid().escape_ascii()));
     }
     escaped
+}
+
+/// Formats an age in its two largest units, rounded down, such as `3h5m`.
+pub(crate) fn age(age: Duration) -> String {
+    let seconds = age.as_secs();
+    let units = [(seconds / 86_400, 'd'), (seconds / 3600 % 24, 'h'), (seconds / 60 % 60, 'm'), (seconds % 60, 's')];
+    let largest = units.into_iter().skip_while(|(count, _)| *count == 0).take(2);
+    let parts: Vec<_> = largest.filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
+    if parts.is_empty() { "0s".to_owned() } else { parts.concat() }
 }
 
 /// Returns the first 16 digits of a CA's fingerprint, which also name the CA's files on a server.

@@ -17,6 +17,7 @@ mod explain;
 mod flags;
 mod force_leave;
 mod format;
+mod health;
 mod help;
 mod hint;
 mod info;
@@ -27,6 +28,7 @@ mod keyring;
 mod kv;
 mod lifecycle;
 mod lock;
+mod locks;
 mod login;
 mod maint;
 mod man;
@@ -81,6 +83,7 @@ enum Commands {
     Event(event::Args),
     Exec(exec::Args),
     ForceLeave(force_leave::Args),
+    Health(health::Args),
     Info(info::Args),
     Init(Box<setup::init::Args>),
     Join(join::Args),
@@ -90,6 +93,7 @@ enum Commands {
     Kv(kv::Args),
     Leave(lifecycle::LeaveArgs),
     Lock(lock::Args),
+    Locks(locks::Args),
     Login(login::LoginArgs),
     Logout(login::LogoutArgs),
     Maint(maint::Args),
@@ -189,6 +193,7 @@ fn execute(definition: Command, path: &[String], args: Vec<OsString>) -> ExitCod
         Commands::Event(args) => event::run(args),
         Commands::Exec(args) => exec::run(args),
         Commands::ForceLeave(args) => force_leave::run(args),
+        Commands::Health(args) => health::run(args),
         Commands::Info(args) => info::run(args),
         Commands::Init(args) => setup::init::run(&args),
         Commands::Join(args) => join::run(args),
@@ -198,6 +203,7 @@ fn execute(definition: Command, path: &[String], args: Vec<OsString>) -> ExitCod
         Commands::Kv(args) => kv::run(args),
         Commands::Leave(args) => lifecycle::leave(args),
         Commands::Lock(args) => lock::run(args),
+        Commands::Locks(args) => locks::run(args),
         Commands::Login(args) => login::login(args),
         Commands::Logout(args) => login::logout(args),
         Commands::Maint(args) => maint::run(args),

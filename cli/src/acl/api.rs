@@ -86,9 +86,18 @@ pub(super) struct Api {
 
 impl Api {
     pub(super) fn new(common: Common, kind: Kind) -> Result<Self, CommandError> {
-        let client = Client::new(common.client)
-            .map_err(|error| CommandError(format!("Error connecting to Lictor agent: {error}")))?;
-        Ok(Self { client, kind, is_json: common.format.is_json(), has_meta: common.meta })
+        Ok(Self { has_meta: common.meta, ..Self::with_options(common.client, &common.format, kind)? })
+    }
+
+    /// Creates the client of a command that has no `-meta` option.
+    pub(super) fn with_options(options: Options, format: &Format, kind: Kind) -> Result<Self, CommandError> {
+        let client =
+            Client::new(options).map_err(|error| CommandError(format!("Error connecting to Lictor agent: {error}")))?;
+        Ok(Self { client, kind, is_json: format.is_json(), has_meta: false })
+    }
+
+    pub(super) const fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Sends a request and waits for the result. `failure` is the prefix of the error message.

@@ -3,6 +3,7 @@
 mod api;
 mod auth_method;
 mod binding_rule;
+mod check;
 mod expanded;
 mod grants;
 mod policy;
@@ -55,6 +56,7 @@ enum Commands {
         /// File that contains the token's secret ID, or - for standard input. [default: a generated secret ID]
         file: Option<String>,
     },
+    Check(check::Args),
     /// Manages policies, which are named sets of rules
     Policy {
         #[command(subcommand)]
@@ -100,6 +102,9 @@ enum Commands {
 type Outcome = Result<String, CommandError>;
 
 pub(crate) fn run(args: Args) -> ExitCode {
+    if let Some(Commands::Check(args)) = args.command {
+        return check::run(args);
+    }
     // Escape control characters, because the rules and descriptions were written by other users. Error messages may
     // quote them too.
     let done = execute(args.command).map(|text| say!("{}", printable(text.trim_end())));
@@ -113,6 +118,7 @@ fn execute(command: Option<Commands>) -> Outcome {
         Commands::BindingRule { command } => {
             binding_rule::run(command.ok_or_else(|| missing(&["acl", "binding-rule"]))?)
         }
+        Commands::Check(_) => unreachable!("`run` handles this command, which has its own exit statuses"),
         Commands::Policy { command } => policy::run(command.ok_or_else(|| missing(&["acl", "policy"]))?),
         Commands::Role { command } => role::run(command.ok_or_else(|| missing(&["acl", "role"]))?),
         Commands::Token { command } => token::run(command.ok_or_else(|| missing(&["acl", "token"]))?),

@@ -36,7 +36,8 @@ impl Refusal {
     /// Records whether an outgoing request has a token, and whether it could have used `-stale`. These facts help to
     /// explain the error if the agent rejects the request.
     pub(super) fn of<B>(request: &Request<B>) -> Self {
-        let replicated = ["/v1/kv/", "/v1/catalog/", "/v1/health/", "/v1/snapshot"];
+        let replicated =
+            ["/v1/kv/", "/v1/catalog/", "/v1/health/", "/v1/snapshot", "/v1/operator/locks", "/v1/acl/check"];
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
         let is_replicated = replicated.iter().any(|it| path.starts_with(it)) || path.ends_with("/configuration");
         let is_stale = query.split(['&', '=']).any(|word| word == "stale");

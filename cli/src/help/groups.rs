@@ -4,7 +4,7 @@
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Set up a cluster", &["init", "join-token", "enroll"]),
     ("Run an agent", &["agent", "dev", "validate", "configtest", "reload", "leave"]),
-    ("Inspect a cluster", &["status", "ready", "members", "info", "monitor", "rtt"]),
+    ("Inspect a cluster", &["status", "health", "locks", "ready", "members", "info", "monitor", "rtt"]),
     ("Work with services and data", &["services", "catalog", "maint", "kv", "watch"]),
     ("Run commands and coordinate nodes", &["exec", "lock", "event"]),
     ("Operate a cluster", &["join", "force-leave", "snapshot", "operator", "migrate"]),

@@ -114,20 +114,13 @@ impl Catalog {
     }
 }
 
-/// Converts checks from the client's type to the engine's type, and collects them in `Findings` for grouping.
+/// Collects checks in `Findings` for grouping.
 pub(super) fn findings<'c>(checks: impl IntoIterator<Item = &'c Check>) -> Findings {
-    Findings::new(checks.into_iter().cloned().map(|check| {
-        let Check { node, id, name, status, notes, output, service_id, service_name, .. } = check;
-        Arc::new(catalog::Check {
-            node,
-            id,
-            name,
-            status,
-            notes,
-            output,
-            service_id,
-            service_name,
-            ..Default::default()
-        })
-    }))
+    Findings::new(checks.into_iter().cloned().map(stored_check))
+}
+
+/// Converts a check from the client's type to the engine's type.
+pub(crate) fn stored_check(check: Check) -> Arc<catalog::Check> {
+    let Check { node, id, name, status, notes, output, service_id, service_name, .. } = check;
+    Arc::new(catalog::Check { node, id, name, status, notes, output, service_id, service_name, ..Default::default() })
 }

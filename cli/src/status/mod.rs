@@ -19,6 +19,7 @@ use lictor_core::status::{self, Backups, Observations, UNUSED_PREFIX, Warning};
 use serde_json::Value;
 
 use self::causes::Catalog;
+pub(crate) use self::causes::stored_check;
 use self::patience::{PatientClient, is_rate_limited};
 use self::voters::Voter;
 use crate::client::{AgentOptions, Client, Error, Refusal};

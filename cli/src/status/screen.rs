@@ -234,8 +234,18 @@ fn services(cluster: &Cluster) -> String {
     text += if causes.is_empty() { ", nothing critical.\n" } else { ":\n" };
     text += &table(&causes.iter().take(LISTED).map(|cause| catalog.row(cause)).collect::<Vec<_>>());
     text += &unlisted(causes.len());
+    if let Some(service) = causes.iter().find_map(|cause| cause.services.first()) {
+        // The command must be safe to paste.
+        let is_plain =
+            !service.starts_with('-') && service.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        let _ = writeln!(
+            text,
+            "For the details of a service, run: lictor health {}",
+            if is_plain { service } else { "SERVICE" }
+        );
+    }
     if catalog.is_partial {
-        let _ = writeln!(text, "{PARTIAL} Query /v1/health/service/NAME for the state of a service.");
+        let _ = writeln!(text, "{PARTIAL} `lictor health` is always accurate.");
     }
     if catalog.is_filtered == Some(true) {
         let _ = writeln!(text, "{FILTERED}");
@@ -486,7 +496,8 @@ s2      10.0.0.2  voter  FAILED   1.2.3
         let lines: Vec<_> = screen.lines().skip(5).collect();
         assert_eq!(lines[0], "1 client agent, alive. 4 services, 30 down; 1 node down:");
         assert!(lines[1].starts_with("  DOWN ") && lines[1].contains(" 0 of 1 available "), "{screen}");
-        assert_eq!(lines[LISTED + 1..], ["  and 21 more; use -format=json for the full list"]);
+        assert_eq!(lines[LISTED + 1], "  and 21 more; use -format=json for the full list");
+        assert!(lines[LISTED + 2].starts_with("For the details of a service, run: lictor health "), "{screen}");
         assert!(!screen.contains('\u{1b}') && lines.iter().all(|line| line.len() < 400), "{screen}");
     }
 }

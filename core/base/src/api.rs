@@ -15,6 +15,9 @@ pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The maximum number of items in one page of key history.
 pub const MAX_PAGE_ITEMS: usize = 10_000;
 
+/// The flags that mark a key as part of a semaphore.
+pub const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
+
 /// Checks that the TTL of a key is within the limits.
 ///
 /// # Errors

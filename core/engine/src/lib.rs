@@ -109,7 +109,7 @@ pub mod trust;
 pub use disk::{file, state_file, wal};
 pub use peers::{keyring, rpc, server_info, wire};
 pub use rules::{acl, hcl, jwt};
-pub use services::{causes, check_run, dns, event, exec, registrations};
+pub use services::{causes, check_run, dns, event, exec, instances, registrations};
 pub use state::{prepared, snapshot, store, view, watch};
 
 #[doc(no_inline)]

@@ -39,7 +39,7 @@
 //! - Version 14 marks an agent's own catalog writes, and adds queries about removed members.
 //! - Version 15 binds sessions to their machines, and changes the rules for unchanged keys, key history and the owners of
 //!   checks. Agents compare their wall clocks, and can cancel a snapshot download. It adds enrollment: join tokens, the
-//!   records of machines, and the certificates of the cluster's CAs.
+//!   records of machines, and the certificates of the cluster's CAs. Servers list locks, and explain a token's permissions.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see

@@ -10,7 +10,8 @@ use crate::endpoints::agent::{info, members, tls};
 use crate::endpoints::event::{self};
 use crate::endpoints::query::{IdJson, QueryJson};
 use crate::endpoints::{
-    acl, catalog, coordinate, enrollment, exec, health, keyring, kv, operator, query, session, status, txn,
+    acl, activity, catalog, coordinate, enrollment, exec, health, keyring, kv, locks, operator, query, session, status,
+    txn,
 };
 use crate::form::Shape;
 use crate::options::Options;
@@ -78,6 +79,9 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         Response::LocalServices(services) => response::json(&ServicesJson(services, datacenter), target),
         Response::LocalChecks(checks) => response::json(&LocalChecksJson(checks), target),
         Response::Usage(read) => operator::usage_json(read, target),
+        Response::Activity(recent) => response::json(&activity::json(recent, &options.restrictions), target),
+        Response::Locks(read) => response::read(&read.meta, &locks::json(&read.value), target),
+        Response::Decision(decision) => response::json(&acl::check::json(decision), target),
         Response::Datacenters(names) => response::json(names, target),
         Response::Nodes(read) => response::read(&read.meta, &catalog::nodes(&read.value, datacenter), target),
         Response::ServiceNames(read) => response::read(&read.meta, &read.value, target),
@@ -118,7 +122,6 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         | Response::SnapshotPiece(_)
         | Response::CaughtUpAt(_)
         | Response::AclChanges(_)
-        | Response::Activity(_)
         | Response::TokenUnchanged => response::plain(StatusCode::INTERNAL_SERVER_ERROR, response::NO_REPRESENTATION),
     }
 }

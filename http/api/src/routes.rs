@@ -6,8 +6,8 @@ use lictor_types::routes::{ALL, Route};
 use crate::endpoints::acl::{login, records};
 use crate::endpoints::agent::{self, check, service};
 use crate::endpoints::{
-    acl, catalog, changes, coordinate, enrollment, event, exec, health, history, keyring, kv, mesh, openapi, operator,
-    query, server_tasks, session, status, txn,
+    acl, activity, catalog, changes, coordinate, enrollment, event, exec, health, history, keyring, kv, locks, mesh,
+    openapi, operator, query, server_tasks, session, status, txn,
 };
 use crate::form::{Form, Parsing};
 

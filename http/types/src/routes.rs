@@ -430,6 +430,15 @@ routes! {
         /// Reports in `Filtered` whether the token's rules can hide nodes or services.
         READ_VISIBILITY = GET "operator/visibility" => operator::visibility,
             params: "dc stale consistent", reply: "Visibility", page: "guide/monitoring.md";
+        /// Returns the recent elections, health changes, locks and jobs that the answering server has recorded.
+        READ_ACTIVITY = GET "operator/activity" => activity::read,
+            params: "dc stale consistent", reply: "Activity", needs: "the permission to read an event's objects",
+            page: "guide/troubleshooting.md#a-failing-service";
+        /// Lists the locked keys below `?prefix` with their holders and ages, and the keys in a lock delay.
+        LIST_LOCKS = GET "operator/locks" => locks::list,
+            params: "dc stale consistent prefix", reply: "LockReport",
+            headers: INDEX_HEADERS, needs: "`key:read` filters the keys, and `session:read`† their holders",
+            page: "guide/troubleshooting.md#a-stuck-lock";
         /// Returns the health of the servers, keyed by ID. The HTTP status is 200 even if a server is unhealthy.
         READ_AUTOPILOT_STATE = GET "operator/autopilot/state" => operator::state,
             params: "dc", reply: "AutopilotState", needs: "`operator:read`", page: "guide/operating.md";
@@ -475,6 +484,11 @@ routes! {
         /// Returns the details of the token that was sent with the request.
         READ_OWN_TOKEN = GET "acl/token/self" => records::own_token,
             params: "dc stale consistent index wait", reply: "Token", page: "guide/acl.md#tokens";
+        /// Reports whether the request's token, or the token with this `?accessor`, has a `?permission` for `?name`, and
+        /// by which rule.
+        CHECK_ACCESS = GET "acl/check" => acl::check::parse,
+            params: "dc stale consistent permission name accessor", required: &["permission"], reply: "AccessDecision",
+            needs: "`acl:read` for another token", page: "guide/troubleshooting.md#a-denied-request";
         /// Returns a token, or 403 if it does not exist. The response includes the token's secret only if the caller
         /// has the `acl:write` permission. `?expanded` adds the linked roles and policies, and with `agent:read` the
         /// agent's default and down policy.

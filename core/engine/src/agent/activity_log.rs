@@ -8,6 +8,7 @@
 //! These entries update the activity log's state but create no events.
 
 mod job;
+mod lock_times;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,6 +18,7 @@ use crate::api::activity::{Activity, Event, FailingSince, Kind, Subject};
 use crate::api::catalog::Check;
 use crate::api::health::{PASSING, SERF_CHECK_ID};
 use crate::api::kv::{self, Key};
+use crate::api::locks::Acquired;
 use crate::api::session::Session;
 use crate::api::txn::{CatalogOp, CatalogVerb, Record};
 use crate::api::{ReadOptions, Response};
@@ -29,6 +31,7 @@ use crate::state::store::txn::Op;
 use crate::state::store::{Command, SessionTopic, Store, StoreChange, StoreQuery, Topic, expiry};
 use crate::time::Duration;
 use job::Job;
+use lock_times::LockTimes;
 
 /// The number of events that are kept for each [`Subject`].
 const EVENTS: usize = 200;
@@ -72,13 +75,14 @@ pub(super) struct ActivityLog {
     jobs: BTreeMap<SessionId, Job>,
     /// The serial number of the event that started each running job.
     job_starts: BTreeMap<SessionId, u64>,
+    lock_times: LockTimes,
 }
 
 impl ActivityLog {
     /// Creates the activity log at startup. `last` is the index of the last entry in the server's log.
     pub(super) fn new(store: &Store, last: Index, now: Option<Duration>) -> Self {
         let mut log = Self { started: now, replayed: last, ..Self::default() };
-        log.reload(store);
+        log.reload(store, now);
         log
     }
 
@@ -90,7 +94,8 @@ impl ActivityLog {
 
     /// Rebuilds the lists of failing checks and sessions after the whole store was replaced. If a failing
     /// check is unchanged, the activity log keeps the time at which it began to fail.
-    pub(super) fn reload(&mut self, store: &Store) {
+    pub(super) fn reload(&mut self, store: &Store, now: Option<Duration>) {
+        self.lock_times = LockTimes::new(now);
         let before = std::mem::take(&mut self.failing);
         for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING)
         {
@@ -175,6 +180,8 @@ impl ActivityLog {
         checks: Option<&BTreeSet<Name>>,
         changes: &[StoreChange],
     ) {
+        let acquired = now.map(|time| Acquired { time, is_exact: store.index() > self.replayed });
+        let wall_clock = now;
         let now = now.filter(|_| store.index() > self.replayed);
         // Most registrations involve only passing checks and need no comparison.
         let involves_failure = changes.iter().any(
@@ -182,7 +189,7 @@ impl ActivityLog {
         );
         for change in changes {
             match change {
-                StoreChange::Everything => self.reload(store),
+                StoreChange::Everything => self.reload(store, wall_clock),
                 StoreChange::Topic(Topic::Catalog(CatalogTopic::Node(node))) if store.node(node.as_str()).is_none() => {
                     self.failing.remove(node);
                     self.record(now, event(Kind::NodeRemoved, node.as_str()));
@@ -205,6 +212,15 @@ impl ActivityLog {
         for (key, before) in holders.into_iter().collect::<BTreeMap<_, _>>() {
             let entry = stored_entry(store, &key);
             let after = entry.as_ref().and_then(|entry| entry.session);
+            if before != after {
+                if let Some(session) = before {
+                    self.lock_times.release(session, &key);
+                }
+                if let Some(session) = after {
+                    self.lock_times.acquire(store, session, &key, acquired);
+                }
+            }
+
             let new_holder = after.filter(|_| before != after).and_then(|id| store.session(id));
             if let Some((session, entry)) = new_holder.filter(|session| is_job(session)).zip(entry) {
                 self.observe_job_entry(session, &key, &entry.value);
@@ -298,6 +314,7 @@ impl ActivityLog {
             }
             Some(_) => {}
             None => {
+                self.lock_times.end_session(id);
                 let Some(session) = self.sessions.remove(&id) else { return };
                 let kind = if is_job(&session) { Kind::JobEnded } else { Kind::SessionEnded };
                 let mut event = session_event(kind, &session);
@@ -322,6 +339,11 @@ impl ActivityLog {
         }
         self.serial += 1;
         events.push_back((self.serial, Event { time, ..event }));
+    }
+
+    /// Returns when `session`, which must hold `key`, acquired it.
+    pub(super) fn acquired(&self, session: SessionId, key: &Key) -> Option<Acquired> {
+        self.lock_times.get(session, key)
     }
 
     /// Returns the latest `count` events that the caller may read. If `with_failing` is set, the result also lists the

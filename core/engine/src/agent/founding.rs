@@ -73,7 +73,7 @@ impl Agent {
             let origin = LogOrigin::Snapshot(initial.id);
             self.store = initial.store.clone();
             self.handle_change(&StoreChange::Everything);
-            self.activity_log.reload(&self.store);
+            self.activity_log.reload(&self.store, self.cx.config.time_of_day(self.cx.now));
             self.finish_founding(log, origin);
         } else if let Some((meta, _)) = &initial.founding {
             self.storage.snapshots.write_first(&self.cx, meta, &initial.store);

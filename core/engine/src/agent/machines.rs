@@ -349,7 +349,7 @@ impl Agent {
         self.storage.snapshots.retire(std::mem::replace(&mut self.store, store));
         self.storage.handle_installed(&mut self.cx, receipt);
         self.handle_change(&StoreChange::Everything);
-        self.activity_log.reload(&self.store);
+        self.activity_log.reload(&self.store, self.cx.config.time_of_day(self.cx.now));
         self.logins.keys.clear();
         for ticket in self.calls.proposed_up_to(meta.position.index) {
             // It is unknown whether the snapshot includes the proposal.

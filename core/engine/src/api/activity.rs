@@ -1,4 +1,5 @@
-//! The recent activity of a datacenter. Each server records this activity in memory for the web UI.
+//! The recent activity of a datacenter. Each server records this activity in memory, for the web UI and for
+//! `lictor health`.
 
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +66,79 @@ impl Event {
     pub fn is_registration(&self) -> bool {
         self.kind == Kind::CheckCritical && self.detail.is_empty()
     }
+
+    /// Returns the parts of a sentence that describes the event.
+    #[must_use]
+    pub fn sentence(&self) -> Vec<Part<'_>> {
+        use Part::{Node, Service, Words};
+
+        let owner: &[Part<'_>] =
+            if self.service.is_empty() { &[Words("Node "), Node] } else { &[Service, Words(" on "), Node] };
+        let of_owner = |verb| [owner, &[Words(verb)]].concat();
+        let of_check = |verb| [owner, &[Words(" · "), Words(&self.name), Words(verb)]].concat();
+        let quoted = |noun| vec![Words(noun), Words(" “"), Words(&self.name), Words("”")];
+        let of_session = |rest: &[Part<'static>]| {
+            let session = if self.name.is_empty() { vec![Words("A session")] } else { quoted("Session") };
+            [&session[..], &[Words(" on "), Node], rest].concat()
+        };
+        let of_job = |rest: &[Part<'static>]| {
+            // The command in the detail says more than the session's name.
+            let job = if self.detail.is_empty() { quoted("Exec job") } else { vec![Words("Exec job")] };
+            [&job[..], rest].concat()
+        };
+        match self.kind {
+            Kind::LeaderElected => vec![Node, Words(" became the leader")],
+            Kind::MemberJoined => of_owner(" joined"),
+            Kind::MemberFailed => of_owner(" stopped responding"),
+            Kind::MemberRecovered => of_owner(" is responding again"),
+            Kind::NodeRemoved => vec![Words("Node "), Words(&self.node), Words(" was removed from the catalog")],
+            Kind::CheckPassing => of_check(" is passing"),
+            Kind::CheckWarning => of_check(" has a warning"),
+            Kind::CheckCritical if self.is_registration() => of_check(" was registered"),
+            Kind::CheckCritical => of_check(" became critical"),
+            Kind::CheckRemoved => of_check(" was deregistered"),
+            Kind::MaintenanceStarted => of_owner(" entered maintenance"),
+            Kind::MaintenanceEnded => of_owner(" left maintenance"),
+            Kind::LockAcquired => of_session(&[Words(" acquired the lock "), Part::Key]),
+            Kind::LockReleased => of_session(&[Words(" released the lock "), Part::Key]),
+            Kind::SessionEnded => of_session(&[Words(" ended, and holds no more locks")]),
+            Kind::JobStarted => of_job(&[Words(" was started from "), Node]),
+            Kind::JobEnded => of_job(&[Words(" from "), Node, Words(" ended")]),
+            Kind::SnapshotRestored => vec![Words("A snapshot was restored, and replaced all data")],
+        }
+    }
+
+    /// Returns the detail, unless it adds nothing to the [sentence](Self::sentence).
+    #[must_use]
+    pub fn shown_detail(&self) -> Option<&str> {
+        (self.kind != Kind::MemberFailed && !self.detail.is_empty()).then_some(&self.detail)
+    }
+
+    /// Returns the sentence and the detail as plain text.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let key = String::from_utf8_lossy(&self.key);
+        let words = self.sentence().into_iter().map(|part| match part {
+            Part::Words(words) => words,
+            Part::Node => &self.node,
+            Part::Service => &self.service,
+            Part::Key => &key,
+        });
+        words.chain(self.shown_detail().into_iter().flat_map(|detail| [": ", detail])).collect()
+    }
+}
+
+/// A part of the [sentence](Event::sentence) about an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part<'e> {
+    /// Text that refers to no existing object.
+    Words(&'e str),
+    /// The event's node.
+    Node,
+    /// The event's service.
+    Service,
+    /// The event's key.
+    Key,
 }
 
 /// The kind of an [`Event`].
@@ -124,7 +198,45 @@ pub enum Subject {
     Jobs,
 }
 
+impl Subject {
+    /// Returns the category's name in the HTTP API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Members => "members",
+            Self::Health => "health",
+            Self::Locks => "locks",
+            Self::Jobs => "jobs",
+        }
+    }
+}
+
 impl Kind {
+    /// Returns the kind's name in the HTTP API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::LeaderElected => "leader-elected",
+            Self::MemberJoined => "member-joined",
+            Self::MemberFailed => "member-failed",
+            Self::MemberRecovered => "member-recovered",
+            Self::NodeRemoved => "node-removed",
+            Self::CheckPassing => "check-passing",
+            Self::CheckWarning => "check-warning",
+            Self::CheckCritical => "check-critical",
+            Self::CheckRemoved => "check-removed",
+            Self::MaintenanceStarted => "maintenance-started",
+            Self::MaintenanceEnded => "maintenance-ended",
+            Self::LockAcquired => "lock-acquired",
+            Self::LockReleased => "lock-released",
+            Self::SessionEnded => "session-ended",
+            Self::JobStarted => "job-started",
+            Self::JobEnded => "job-ended",
+            Self::SnapshotRestored => "snapshot-restored",
+        }
+    }
+
     /// Returns the category of this kind.
     #[must_use]
     pub const fn subject(self) -> Subject {

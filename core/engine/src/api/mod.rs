@@ -24,6 +24,7 @@ pub mod history;
 pub mod keyring;
 pub mod kv;
 pub mod load;
+pub mod locks;
 mod need;
 pub(crate) mod node_page;
 mod object;
@@ -460,6 +461,10 @@ pub enum Response {
     History(Box<Read<history::Answer>>),
     /// The response to most of [`enrollment::Request`].
     Enrollment(Box<enrollment::Answer>),
+    /// The response to [`operator::Request::Locks`].
+    Locks(Read<Box<locks::Report>>),
+    /// The response to [`acl::Request::Check`].
+    Decision(Box<acl::Decision>),
     /// The response to a [`snapshot::Request::Save`] from a local client. Serde skips this variant, so it must come
     /// last. In any other position, it would shift the encoded numbers of the variants after it.
     #[serde(skip)]
@@ -600,6 +605,7 @@ impl Response {
             Self::Cached(answer) => return answer.response.rows(),
             Self::NodeCoordinates(read) => read.value.len(),
             Self::Sessions(read) => read.value.len(),
+            Self::Locks(read) => read.value.locks.len() + read.value.delays.len(),
             Self::Tokens(read) => read.value.len(),
             Self::AclRecords(read) => match &read.value {
                 acl::Records::Tokens(tokens) => tokens.len(),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 pub use lictor_base::api::Writes;
 use serde::{Deserialize, Serialize};
 
+use super::kv::Key;
 use super::{ReadOptions, describe};
 use crate::error::CommitFailure;
 use crate::id::{Index, PeerId, Term};
@@ -62,6 +63,14 @@ pub enum Request {
         /// The consistency mode. The read never blocks.
         read: ReadOptions,
     },
+    /// Lists the locked keys and the lock delays below a prefix. Like a listing of keys, the request needs no `operator`
+    /// permission.
+    Locks {
+        /// The prefix of the keys.
+        prefix: Key,
+        /// The consistency mode. The read never blocks.
+        read: ReadOptions,
+    },
 }
 
 describe! {
@@ -85,9 +94,11 @@ describe! {
         kind: Inspect, need: ReadOperator, objects: [], path: at("operator/autopilot/health", "");
     "operator.usage": Self::Usage { read } =>
         kind: Read(Cluster, read), need: ReadOperator, objects: [];
-    // The request has no endpoint. The web UI removes the events of blocked objects from the reply.
+    // The endpoint and the web UI remove the events of blocked objects from the reply.
     "operator.activity": Self::Activity { read, .. } =>
         kind: Read(Cluster, read), need: Token, objects: [], path: at("", "");
+    "operator.locks": Self::Locks { prefix, read } =>
+        kind: Read(Cluster, read), need: ListKeys(prefix), objects: [Object::prefix(prefix)], path: at("kv/", prefix);
 }
 
 /// An operator's reference to a server.

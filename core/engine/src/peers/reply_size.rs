@@ -46,6 +46,8 @@ pub(crate) fn estimate(reply: &Reply) -> usize {
             | Response::Executed(_)
             | Response::Explained(_)
             | Response::Activity(_)
+            | Response::Locks(_)
+            | Response::Decision(_)
             | Response::Cached(_)
             | Response::Changes(_)
             | Response::KvPage(_)
@@ -76,8 +78,8 @@ pub(crate) fn unencoded(reply: &Reply, size: usize) -> usize {
     match reply {
         Ok(Response::KvEntries(read)) => size_of_val(read.value.as_slice()),
         Ok(Response::Changes(read)) => read.value.rows() * ROW_BYTES,
-        // Service names and their tags are copied from the store.
-        Ok(Response::ServiceNames(_)) | Err(_) => size,
+        // Service names, their tags and locked keys are copied from the store.
+        Ok(Response::ServiceNames(_) | Response::Locks(_)) | Err(_) => size,
         Ok(response) => response.rows().map_or(size, |rows| rows * ROW_BYTES),
     }
 }
@@ -94,7 +96,13 @@ pub(crate) fn is_of_read(reply: &Reply) -> bool {
         }
         // A write returns its one record in the same form as a read.
         Ok(response @ (Response::AclRecords(_) | Response::Tokens(_))) => response.rows() > Some(1),
-        Ok(Response::Changes(_) | Response::AclChanges(_) | Response::Activity(_) | Response::Explained(_)) => true,
+        Ok(
+            Response::Changes(_)
+            | Response::AclChanges(_)
+            | Response::Activity(_)
+            | Response::Decision(_)
+            | Response::Explained(_),
+        ) => true,
         Ok(response) => response.rows().is_some(),
         Err(_) => false,
     }

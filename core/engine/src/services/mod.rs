@@ -6,4 +6,5 @@ pub mod check_run;
 pub mod dns;
 pub mod event;
 pub mod exec;
+pub mod instances;
 pub mod registrations;

@@ -248,6 +248,7 @@ fn cluster() {
     check(AutopilotHealth, "read operator.autopilot_health");
     check(Usage { read: read() }, "read operator.usage");
     check(Activity { events: 0, with_failing: false, read: read() }, "read operator.activity");
+    check(Locks { prefix: "p".into(), read: read() }, "read operator.locks prefix=p");
     check(status::Request::Leader, "read status.leader");
     check(status::Request::Peers, "read status.peers");
     check(keyring::Request::List, "read keyring.list");
@@ -272,6 +273,8 @@ fn legacy_and_internal_acl_requests() {
     check(Resolve { id: "secret".into(), known: None, read: read() }, "read acl.resolve");
     check(List { read: read() }, "read acl.list");
     check(Replication, "read acl.replication");
+    let wanted = Box::new(lictor_core::acl::Rule::parse_permission("key:read", "k").unwrap());
+    check(Check { token: None, wanted, read: read() }, "read acl.check");
     check(Changes { cursor: Box::default(), read: read() }, "read acl.changes");
     for (permission, name) in [
         (Permission::ReadExec, "read_exec"), (Permission::WriteExec, "write_exec"), (Permission::Snapshot, "snapshot"),

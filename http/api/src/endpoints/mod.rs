@@ -1,6 +1,7 @@
 //! The HTTP endpoints, grouped by subject. Each module parses the requests and serializes the responses for its routes.
 
 pub(crate) mod acl;
+pub(crate) mod activity;
 pub(crate) mod agent;
 pub(crate) mod catalog;
 pub(crate) mod catalog_json;
@@ -13,6 +14,7 @@ pub(crate) mod health;
 pub(crate) mod history;
 pub(crate) mod keyring;
 pub(crate) mod kv;
+pub(crate) mod locks;
 pub(crate) mod mesh;
 pub(crate) mod openapi;
 pub(crate) mod operator;

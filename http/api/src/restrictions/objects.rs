@@ -3,7 +3,7 @@
 
 use lictor_core::api::activity::{Event, Subject};
 use lictor_core::api::changes::Selection;
-use lictor_core::api::{Class, Request, agent, event, exec, history};
+use lictor_core::api::{Class, Request, acl, agent, event, exec, history, operator};
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::{CommandSpec, EVENT, JobPath, named_event, named_prefix};
 use lictor_core::id::SessionId;
@@ -57,8 +57,13 @@ impl Restrictions {
             Subject::Locks | Subject::Jobs => {
                 self.blocks_name("session/list", b"") || !event.key.is_empty() && self.blocks_key(&event.key)
             }
-            _ => self.blocks_name("health/node/", event.node.as_bytes()),
+            _ => self.blocks_health_of(&event.node),
         }
+    }
+
+    /// Returns whether the path of a node's checks is blocked.
+    pub(crate) fn blocks_health_of(&self, node: &str) -> bool {
+        self.blocks_name("health/node/", node.as_bytes())
     }
 
     /// Checks a job that the agent would coordinate for a client.
@@ -90,6 +95,12 @@ impl Restrictions {
     fn blocks_objects(&self, request: &Request) -> bool {
         match request {
             Request::Agent(agent::Request::UpdateService(_)) => self.blocks_name("agent/service/register", b""),
+            Request::Acl(acl::Request::Check { token, .. }) => {
+                self.blocks_name("acl/token/", token.map_or_else(|| "self".to_owned(), |id| id.to_string()).as_bytes())
+            }
+            Request::Operator(operator::Request::Locks { .. }) => {
+                self.blocks_name("session/list", b"") || self.blocks_keys("kv/", request)
+            }
             Request::Changes(stream) => self.blocks_selection(&stream.selection),
             Request::Exec(job) => self.blocks_folder(JobPath::new(job.prefix(), job.session()).root().as_bytes()),
             Request::Event(event::Request::Fire(event)) => self.blocks_firing(&event.name),

@@ -107,7 +107,7 @@ const CONSUL: &str = "
 /// The starts of the paths that Consul 1.22 lacks.
 const OTHER_PATHS: &str = "changes history/ exec agent/ready agent/tls operator/top operator/storage operator/visibility \
                            acl/rules/ acl/create acl/update acl/destroy/ acl/clone/ acl/info/ acl/list openapi.json \
-                           acl/join-token operator/enrollment";
+                           acl/join-token operator/enrollment operator/activity operator/locks acl/check";
 
 /// Returns the parameters of a route in [`CONSUL`], or `None` if no row matches.
 fn consul_params(method: &str, route: &Route) -> Option<Vec<&'static str>> {

@@ -1,6 +1,6 @@
 //! Endpoints for access control: tokens, policies, roles and login.
 
-use lictor_types::objects::AclReplication;
+use lictor_types::objects::{AccessDecision, AclReplication};
 pub use lictor_types::objects::{Link, NodeIdentity, ServiceIdentity};
 use lictor_types::routes::{self, Route};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -117,6 +117,18 @@ impl Acl<'_> {
     /// Reads the status of ACL replication, which copies ACL records from the primary datacenter.
     pub fn replication(self) -> Query<AclReplication> {
         self.0.query(routes::READ_REPLICATION.path)
+    }
+
+    /// Asks whether the client's token has a permission such as `key:read` for `name`. Needs Lictor 0.8 or later.
+    pub fn check(self, permission: &str, name: &str) -> Query<AccessDecision> {
+        self.0.query(routes::CHECK_ACCESS.path).param("permission", permission).param("name", name)
+    }
+}
+
+impl Query<AccessDecision> {
+    /// Asks about the token with this accessor instead, which needs `acl:read`.
+    pub fn accessor(self, accessor: &str) -> Self {
+        self.param("accessor", accessor)
     }
 }
 

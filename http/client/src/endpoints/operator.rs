@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use lictor_types::objects::{Autopilot, ClusterHealth, Keyring, RaftConfiguration};
+use lictor_types::objects::{Activity, Autopilot, ClusterHealth, Keyring, LockReport, RaftConfiguration};
 use lictor_types::routes::{self, Route};
 use serde_json::json;
 
@@ -26,6 +26,16 @@ impl Operator<'_> {
     /// Lists the addresses of the voters.
     pub fn peers(self) -> Query<Vec<String>> {
         self.0.query_all(routes::LIST_PEERS.path)
+    }
+
+    /// Reads the recent events that one server has recorded. Needs Lictor 0.8 or later.
+    pub fn activity(self) -> Query<Activity> {
+        self.0.query(routes::READ_ACTIVITY.path)
+    }
+
+    /// Lists the locked keys below a prefix, with their holders and ages. Needs Lictor 0.8 or later.
+    pub fn locks(self, prefix: &str) -> Query<LockReport> {
+        self.0.query(routes::LIST_LOCKS.path).param("prefix", prefix)
     }
 
     /// Reads the Raft configuration.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::time::Duration;
 
+pub use lictor_base::api::SEMAPHORE_FLAGS;
 use lictor_types::objects::Entry;
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +17,6 @@ use super::wait_limit::WaitLimit;
 use super::{KEY, below};
 use crate::client::Client;
 use crate::error::Error;
-
-/// The flags that mark a key as part of a semaphore.
-pub const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
 
 /// A distributed semaphore on a key prefix. See the [module documentation](crate::lock) for its guarantees.
 ///

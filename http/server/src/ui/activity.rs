@@ -1,7 +1,7 @@
 //! Renders the activity page, which lists the recent events that a server has recorded.
 
 use lictor_api::text;
-use lictor_core::api::activity::{Activity, Event, Kind, Subject};
+use lictor_core::api::activity::{Activity, Event, Kind, Part, Subject};
 use maud::{Html, html};
 
 use super::health::Status;
@@ -48,9 +48,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
 pub(super) async fn matching(reader: &Reader<'_>, search: &Search) -> Result<Activity, Failure> {
     let mut activity = reader.activity(usize::MAX, false).await?;
     merge_jobs(&mut activity.events);
-    activity
-        .events
-        .retain(|event| search.matches_texts(&[describe(reader.place, event).1.into_string(), event.detail.clone()]));
+    activity.events.retain(|event| search.matches_texts(&[event.text()]));
     Ok(activity)
 }
 
@@ -81,49 +79,38 @@ pub(super) fn events(place: &Place, events: &[Event]) -> Html {
     html! {
         ul.events {
             @for event in events {
-                @let (status, sentence) = describe(place, event);
                 li {
                     span.num { (epoch_time(event.time)) }
-                    span.icon.(status.map_or("dot", Status::class)) aria-hidden="true" {}
-                    span.name { (sentence) @if event.kind != Kind::MemberFailed && !event.detail.is_empty() { span.soft { ": " (event.detail) } } }
+                    span.icon.(status_after(event).map_or("dot", Status::class)) aria-hidden="true" {}
+                    span.name { (sentence(place, event)) @if let Some(detail) = event.shown_detail() { span.soft { ": " (detail) } } }
                 }
             }
         }
     }
 }
 
-/// Describes an event. Returns the health status after the event, and a sentence about the event. The status is `None`
-/// if the event is not about health.
-fn describe(place: &Place, event: &Event) -> (Option<Status>, Html) {
-    let node = link(&place.node(&event.node), &event.node);
-    let owner = html! {
-        @if event.service.is_empty() { "Node " } @else { (link(&place.service(&event.service), &event.service)) " on " } (node)
-    };
-    let check = |verb: &str| html! { (owner) " · " (event.name) " " (verb) };
-    let session =
-        html! { @if event.name.is_empty() { "A session" } @else { "Session “" (event.name) "”" } " on " (node) };
-    let key = link(&place.to(Page::Key(event.key.clone())), &text(&event.key));
-    // The command in the detail says more than the session's name.
-    let job = html! { "Exec job" @if event.detail.is_empty() { " “" (event.name) "”" } };
+/// Renders the sentence about an event, with links to the objects that it names.
+fn sentence(place: &Place, event: &Event) -> Html {
+    html! {
+        @for part in event.sentence() {
+            @match part {
+                Part::Words(words) => (words),
+                Part::Node => (link(&place.node(&event.node), &event.node)),
+                Part::Service => (link(&place.service(&event.service), &event.service)),
+                Part::Key => (link(&place.to(Page::Key(event.key.clone())), &text(&event.key))),
+            }
+        }
+    }
+}
+
+/// Returns the health status after an event, or `None` if the event is not about health.
+fn status_after(event: &Event) -> Option<Status> {
     match event.kind {
-        Kind::LeaderElected => (None, html! { (node) " became the leader" }),
-        Kind::MemberJoined => (None, html! { (owner) " joined" }),
-        Kind::MemberFailed => (Some(Status::Critical), html! { (owner) " stopped responding" }),
-        Kind::MemberRecovered => (Some(Status::Passing), html! { (owner) " is responding again" }),
-        Kind::NodeRemoved => (None, html! { "Node " (event.node) " was removed from the catalog" }),
-        Kind::CheckPassing => (Some(Status::Passing), check("is passing")),
-        Kind::CheckWarning => (Some(Status::Warning), check("has a warning")),
-        Kind::CheckCritical if event.is_registration() => (None, check("was registered")),
-        Kind::CheckCritical => (Some(Status::Critical), check("became critical")),
-        Kind::CheckRemoved => (None, check("was deregistered")),
-        Kind::MaintenanceStarted => (Some(Status::Maintenance), html! { (owner) " entered maintenance" }),
-        Kind::MaintenanceEnded => (None, html! { (owner) " left maintenance" }),
-        Kind::LockAcquired => (None, html! { (session) " acquired the lock " (key) }),
-        Kind::LockReleased => (None, html! { (session) " released the lock " (key) }),
-        Kind::SessionEnded => (None, html! { (session) " ended, and holds no more locks" }),
-        Kind::JobStarted => (None, html! { (job) " was started from " (node) }),
-        Kind::JobEnded => (None, html! { (job) " from " (node) " ended" }),
-        Kind::SnapshotRestored => (Some(Status::Warning), html! { "A snapshot was restored, and replaced all data" }),
-        _ => (None, html! { (owner) " changed" }),
+        Kind::CheckCritical if event.is_registration() => None,
+        Kind::MemberFailed | Kind::CheckCritical => Some(Status::Critical),
+        Kind::CheckWarning | Kind::SnapshotRestored => Some(Status::Warning),
+        Kind::MaintenanceStarted => Some(Status::Maintenance),
+        Kind::MemberRecovered | Kind::CheckPassing => Some(Status::Passing),
+        _ => None,
     }
 }

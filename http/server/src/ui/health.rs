@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use lictor_core::api::activity::Activity;
 use lictor_core::api::catalog::{Check, Service};
-use lictor_core::api::health::SERVER_SERVICE;
-use lictor_core::case::same_name;
 use lictor_core::causes::{Fault, Severity, marked, summary};
+use lictor_core::instances::{Checks, Condition};
 use maud::{Html, html};
 
 use super::reader::Reader;
@@ -58,11 +57,11 @@ impl Status {
     /// Returns the status of a service instance. If a failing check causes that status, also returns the check.
     /// `checks` holds all checks on the instance's node.
     pub(super) fn of_instance<'c>(service: &Service, checks: &'c [Arc<Check>]) -> (Self, Option<&'c Check>) {
-        let is_own = |check: &Check| same_name(&check.service_id, &service.id);
-        let deciding = deciding(checks.iter().filter(|check| check.service_id.is_empty() || is_own(check)));
-        // A passing node check does not show that a service works, unless the service is the agent itself.
-        let is_checked = service.name == SERVER_SERVICE || checks.iter().any(|check| is_own(check));
-        (deciding.map_or(if is_checked { Self::Passing } else { Self::Unchecked }, Self::of), deciding)
+        match Condition::new(service, checks) {
+            Condition::Failing(fault, check) => (Self::of_fault(Some(fault)), Some(check)),
+            Condition::Unchecked => (Self::Unchecked, None),
+            Condition::Passing => (Self::Passing, None),
+        }
     }
 
     pub(super) const fn class(self) -> &'static str {
@@ -104,12 +103,6 @@ impl Status {
     }
 }
 
-/// Returns the most severe failing check, which determines the state of an instance or a node.
-pub(super) fn deciding<'c>(checks: impl Iterator<Item = &'c Arc<Check>>) -> Option<&'c Check> {
-    let failing = checks.filter_map(|check| Some((Fault::of(check)?, &**check)));
-    failing.min_by_key(|(fault, check)| (*fault, !check.service_id.is_empty())).map(|(_, check)| check)
-}
-
 /// Returns a text that explains why a check is not passing. For maintenance mode, the text starts with `maintenance:`,
 /// because the UI shows this text without the check's status.
 pub(super) fn reason(check: &Check) -> String {
@@ -147,47 +140,25 @@ impl Onsets {
     }
 }
 
-/// The checks of one node, grouped in display order.
-pub(super) struct Checks<'c> {
-    /// The failing checks, most severe first.
-    pub(super) failing: Vec<&'c Arc<Check>>,
-    /// The passing checks. If the node is dead, this also holds the failing checks whose results are out of date.
-    pub(super) others: Vec<&'c Arc<Check>>,
-    pub(super) is_dead: bool,
+/// Returns the label for the checks that are not listed as failing.
+pub(super) const fn noun_of_others(checks: &Checks<'_>) -> &'static str {
+    if checks.is_dead { "unknown check" } else { "passing check" }
 }
 
-impl<'c> Checks<'c> {
-    pub(super) fn of(checks: &'c [Arc<Check>]) -> Self {
-        let is_dead = checks.iter().any(|check| Fault::of(check) == Some(Fault::Dead));
-        // Maintenance mode is a setting, not a check result, so it remains valid while the node is dead.
-        let is_current = |fault: Fault| !is_dead || fault <= Fault::Maintenance;
-        let (mut failing, others): (Vec<_>, Vec<_>) =
-            checks.iter().partition(|check| Fault::of(check).is_some_and(is_current));
-        failing.sort_by_key(|check| (Status::of(check), !check.service_id.is_empty()));
-        Self { failing, others, is_dead }
-    }
-
-    /// Returns the label for the checks in `others`: "unknown check" if the node is dead, and "passing check"
-    /// otherwise.
-    pub(super) const fn noun(&self) -> &'static str {
-        if self.is_dead { "unknown check" } else { "passing check" }
-    }
-
-    /// Renders one check. The markup in `owner` is placed before the check's name.
-    pub(super) fn render(&self, check: &Arc<Check>, onsets: &Onsets, owner: &Html) -> Html {
-        let is_outdated = self.is_dead && Fault::of(check).is_none_or(|fault| fault > Fault::Maintenance);
-        let status = if is_outdated { Status::Unchecked } else { Status::of(check) };
-        html! {
-            div.check {
-                p.line {
-                    (status.icon())
-                    span.name { (owner) (title(check)) }
-                    @if !is_outdated { span.num { (onsets.since(std::slice::from_ref(check))) } }
-                }
-                @if is_outdated { p.soft { "Unknown, because the node is not responding. The last result was " (name(&check.status)) "." } }
-                @if !check.notes.is_empty() { p.soft { (name(&check.notes)) } }
-                (output(check, status))
+/// Renders one of `checks`. The markup in `owner` is placed before the check's name.
+pub(super) fn render_check(checks: &Checks<'_>, check: &Arc<Check>, onsets: &Onsets, owner: &Html) -> Html {
+    let is_outdated = checks.is_dead && Fault::of(check).is_none_or(|fault| fault > Fault::Maintenance);
+    let status = if is_outdated { Status::Unchecked } else { Status::of(check) };
+    html! {
+        div.check {
+            p.line {
+                (status.icon())
+                span.name { (owner) (title(check)) }
+                @if !is_outdated { span.num { (onsets.since(std::slice::from_ref(check))) } }
             }
+            @if is_outdated { p.soft { "Unknown, because the node is not responding. The last result was " (name(&check.status)) "." } }
+            @if !check.notes.is_empty() { p.soft { (name(&check.notes)) } }
+            (output(check, status))
         }
     }
 }

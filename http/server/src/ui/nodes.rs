@@ -9,9 +9,10 @@ use lictor_core::api::catalog::{Check, Node, NodeServices};
 use lictor_core::api::health::{Instance, SERVER_SERVICE};
 use lictor_core::case::without_case;
 use lictor_core::causes::{Fault, summary};
+use lictor_core::instances::{self, Checks};
 use maud::{Html, html};
 
-use super::health::{self, Checks, Onsets, Status};
+use super::health::{self, Onsets, Status};
 use super::lists::{self, Column};
 use super::reader::{Failure, Reader};
 use super::search::{Field, Search};
@@ -39,7 +40,7 @@ pub(super) fn fields(node: &Node) -> Vec<Field<'_>> {
 
 /// Returns the failing node check that determines a node's state. Service checks are ignored.
 fn deciding(checks: &[Arc<Check>]) -> Option<&Check> {
-    health::deciding(checks.iter().filter(|check| check.service_id.is_empty()))
+    instances::deciding(checks.iter().filter(|check| check.service_id.is_empty())).map(|(_, check)| check)
 }
 
 fn state_of(checks: &[Arc<Check>]) -> Status {
@@ -167,7 +168,7 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
         @if checks.is_empty() {
             p.empty { "This node has no health checks, so its health is unknown." }
         } @else {
-            (check_list(place, &Checks::of(&checks), &onsets))
+            (check_list(place, &Checks::new(&checks), &onsets))
         }
         @if !found.services.is_empty() { (heading("Services", found.services.len())) (service_table(place, &found, &checks)) }
         @if !sessions.is_empty() {
@@ -185,13 +186,13 @@ fn check_list(place: &Place, checks: &Checks<'_>, onsets: &Onsets) -> Html {
     let render = |check: &Arc<Check>| {
         let service = &check.service_name;
         let owner = html! { @if !service.is_empty() { strong { (link(&place.service(service), service)) } " · " } };
-        checks.render(check, onsets, &owner)
+        health::render_check(checks, check, onsets, &owner)
     };
     html! {
         ul.cards {
             @for &check in failing { li data-key=(name(&check.id)) { (render(check)) } }
             @if !others.is_empty() {
-                li { details { summary { (count(others.len(), checks.noun())) } @for &check in others { (render(check)) } } }
+                li { details { summary { (count(others.len(), health::noun_of_others(checks))) } @for &check in others { (render(check)) } } }
             }
         }
         (paged.links)

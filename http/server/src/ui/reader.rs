@@ -20,7 +20,7 @@ use lictor_core::api::kv::{Entries, Entry, Key};
 use lictor_core::api::operator::{Autopilot, Health, RaftServer};
 use lictor_core::api::session::Session;
 use lictor_core::api::{
-    Call, Consistency, Error, LONG, ReadOptions, Request, Response, acl, agent, catalog, health, kv, operator,
+    Call, Consistency, Error, LONG, ReadOptions, Request, Response, acl, agent, catalog, health, kv, locks, operator,
     prepared, session, status,
 };
 use lictor_core::id::Index;
@@ -343,9 +343,22 @@ impl<'r> Reader<'r> {
         take!(self.read(request.into()), Response::KvEntries(read) => read.value)
     }
 
-    /// Returns all locked keys. The API cannot list only locked keys, so this function reads all keys and filters them.
-    pub(super) async fn locks(&self) -> Result<Entries, Failure> {
-        self.filter_rows(self.entries(&Key::new()).await?, |entry| entry.session.is_some()).await
+    /// Returns all locks, and updates the page when they change. `sessions` are the sessions that the token may read.
+    pub(super) async fn locks(&self, sessions: &[Arc<Session>]) -> Result<locks::Report, Failure> {
+        let request = Request::from(operator::Request::Locks { prefix: Key::new(), read: stale() });
+        let unrecorded = Self::new(self.visitor);
+        if let Ok(Response::Locks(read)) = unrecorded.read(request.clone()).await
+            && !read.value.is_truncated
+        {
+            let seen = read.value.clone();
+            let is_unchanged = move |now: &Response| matches!(now, Response::Locks(now) if now.value.is_same(&seen));
+            self.sources().probes.push((self.visitor.call(request), Box::new(is_unchanged)));
+            return Ok(*read.value);
+        }
+        // Servers of the previous release cannot list locks, and a listing of all keys has no limit.
+        let is_relevant = |entry: &Arc<Entry>| entry.session.is_some() || locks::semaphore_record_of(entry).is_some();
+        let entries = self.filter_rows(self.entries(&Key::new()).await?, is_relevant).await?;
+        Ok(locks::Report::from_entries(&entries, sessions.to_vec()))
     }
 
     pub(super) async fn sessions(&self) -> Result<Vec<Arc<Session>>, Failure> {

@@ -7,10 +7,11 @@ use futures_util::future::try_join_all;
 use lictor_core::api::catalog::{Node, Service};
 use lictor_core::api::health::Instance;
 use lictor_core::case::same_name;
-use lictor_core::causes::{Affected, Fault, group_alike, marked};
+use lictor_core::causes::{group_alike, marked};
+use lictor_core::instances::{self, Checks, Summary};
 use maud::{Html, html};
 
-use super::health::{Checks, Onsets, Status};
+use super::health::{self, Onsets, Status};
 use super::lists::{self, Column};
 use super::reader::{Failure, Reader};
 use super::search::{Field, Search};
@@ -89,7 +90,7 @@ fn row(place: &Place, search: &Search, service: &str, all_tags: &[String], insta
         tr data-key=(name(service)) {
             td.title { (link(&place.service(service), service)) }
             td { (state.badge()) }
-            td.num { @if !instances.is_empty() { (number(available(instances))) " of " (number(instances.len())) } }
+            td.num { @if !instances.is_empty() { (number(Summary::new(instances).available)) " of " (number(instances.len())) } }
             td.cause.optional.soft {
                 @match state {
                     _ if instances.is_empty() => "your token cannot read any node that runs this service",
@@ -104,12 +105,11 @@ fn row(place: &Place, search: &Search, service: &str, all_tags: &[String], insta
 
 /// Returns a service's overall status: `Critical` if the service is down, and `Warning` if it is degraded.
 fn state_of(instances: &[Instance]) -> Status {
-    let deciding = instances.iter().filter_map(|instance| Status::of_instance(&instance.service, &instance.checks).1);
-    let faults: Vec<Fault> = deciding.filter_map(Fault::of).collect();
-    if faults.is_empty() {
-        return instances.iter().map(status_of).min().unwrap_or(Status::Unchecked);
+    match Summary::new(instances) {
+        Summary { severity: Some(severity), .. } => Status::of_severity(severity),
+        Summary { has_unchecked: false, .. } if !instances.is_empty() => Status::Passing,
+        _ => Status::Unchecked,
     }
-    Status::of_severity(Affected::new(faults, Some(instances.len())).severity)
 }
 
 /// Describes the first causes of failure, and the nodes that each cause affects.
@@ -133,19 +133,9 @@ fn status_of(instance: &Instance) -> Status {
     Status::of_instance(&instance.service, &instance.checks).0
 }
 
-/// Counts the instances that DNS returns: those that are neither critical nor in maintenance.
-fn available(instances: &[Instance]) -> usize {
-    instances.iter().filter(|instance| !matches!(status_of(instance), Status::Critical | Status::Maintenance)).count()
-}
-
-/// Formats a service's address and port. The address defaults to the node's address.
+/// Formats a service's address and port for display.
 pub(super) fn address(service: &Service, node: &Node) -> String {
-    let host = name(if service.address.is_empty() { &node.address } else { &service.address });
-    match service.port {
-        0 => host.into_owned(),
-        port if host.contains(':') => format!("[{host}]:{port}"),
-        port => format!("{host}:{port}"),
-    }
+    name(&instances::address(service, node)).into_owned()
 }
 
 async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure> {
@@ -171,7 +161,7 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     let body = html! {
         p.lead {
             (state_of(&instances).badge()) " · "
-            (number(available(&instances))) " of " (count(instances.len(), "instance")) " available · "
+            (number(Summary::new(&instances).available)) " of " (count(instances.len(), "instance")) " available · "
             code { (name(service)) ".service." (datacenter) (domain) }
         }
         (shared_tags(&shared.iter().copied().collect::<Vec<_>>()))
@@ -223,10 +213,10 @@ fn instance(
 ) -> Html {
     let Instance { node, service, checks } = instance;
     let own_tags: Vec<_> = tags_of(instance).filter(|tag| !shared.contains(tag)).collect();
-    let (status, checks) = (status_of(instance), Checks::of(checks));
+    let (status, checks) = (status_of(instance), Checks::new(checks));
     let [failing, others] = [&checks.failing, &checks.others].map(|some| {
         html! {
-            @for check in some.iter().take(SHOWN) { (checks.render(check, onsets, &html! {})) }
+            @for check in some.iter().take(SHOWN) { (health::render_check(&checks, check, onsets, &html! {})) }
             (more(some.len(), SHOWN))
         }
     });
@@ -247,7 +237,7 @@ fn instance(
                 @if has_others || !service.meta.is_empty() {
                     details {
                         summary {
-                            @if has_others { (count(checks.others.len(), checks.noun())) } @else { "Metadata" }
+                            @if has_others { (count(checks.others.len(), health::noun_of_others(&checks))) } @else { "Metadata" }
                             @if has_others && !service.meta.is_empty() { ", metadata" }
                         }
                         (others)

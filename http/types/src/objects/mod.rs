@@ -9,6 +9,7 @@ mod agent;
 mod catalog;
 mod changes;
 mod coordinate;
+mod diagnosis;
 mod enrollment;
 mod exec;
 mod history;
@@ -26,6 +27,7 @@ pub use agent::*;
 pub use catalog::*;
 pub use changes::*;
 pub use coordinate::*;
+pub use diagnosis::*;
 pub use enrollment::*;
 pub use exec::*;
 pub use history::*;
@@ -44,6 +46,7 @@ pub const DECLARATIONS: &[&[crate::Declaration]] = &[
     catalog::DECLARATIONS,
     changes::DECLARATIONS,
     coordinate::DECLARATIONS,
+    diagnosis::DECLARATIONS,
     enrollment::DECLARATIONS,
     exec::DECLARATIONS,
     history::DECLARATIONS,

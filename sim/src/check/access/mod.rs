@@ -513,9 +513,9 @@ fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> Che
 fn source_of(request: &Request, is_primary: bool, at_server: bool) -> Source {
     let is_stale = request.read_options().is_some_and(|read| read.consistency == Consistency::Stale);
     match request {
-        Request::Acl(acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication) if !is_primary => {
-            Source::CacheOrReplica
-        }
+        Request::Acl(
+            acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Check { .. } | acl::Request::Replication,
+        ) if !is_primary => Source::CacheOrReplica,
         Request::Acl(request) if !is_primary && is_about_auth_methods(request) => Source::CacheOrReplica,
         Request::Acl(acl::Request::Query {
             query: acl::Query::Tokens { .. } | acl::Query::MethodTokens { .. },

@@ -3,6 +3,7 @@
 //!
 //! The matches on requests and responses are exhaustive, so a new variant does not compile until it is handled here.
 
+use lictor_core::acl::Access;
 use lictor_core::api::acl::{self, Permission, Records};
 use lictor_core::api::activity::Subject;
 use lictor_core::api::catalog::{Check, Node, Service};
@@ -131,6 +132,13 @@ impl Shown {
                     }
                 }
             }
+            Response::Locks(read) => {
+                let report = &read.value;
+                report.locks.iter().map(|lock| &lock.entry).chain(&report.semaphores).for_each(|it| self.entry(it));
+                report.sessions.iter().for_each(|session| self.session(session));
+                report.delays.iter().for_each(|delay| self.read("key", &String::from_utf8_lossy(&delay.key)));
+            }
+            Response::Decision(decision) => self.decision(decision, context.request),
             Response::Changes(read) => read.value.events.iter().for_each(|event| {
                 event.entries.iter().for_each(|entry| self.entry(entry));
                 event.deleted.iter().for_each(|key| self.read("key", &String::from_utf8_lossy(key)));
@@ -174,6 +182,21 @@ impl Shown {
     fn row(&mut self, resource: &'static str, name: &str, modified: Index) {
         self.read(resource, name);
         self.newest = self.newest.max(modified);
+    }
+
+    /// Records the permission to see a decision. A caller that is told it has a permission must also have it.
+    fn decision(&mut self, decision: &acl::Decision, request: &Request) {
+        let Request::Acl(acl::Request::Check { token, wanted, .. }) = request else { return };
+        if token.is_some() || decision.origins.iter().any(|origin| origin.role.is_some()) {
+            self.read("acl", "");
+        }
+        if token.is_none() && decision.is_allowed && !wanted.is_prefix {
+            let (what, resource, name) = ("a check reported a permission", wanted.resource.name(), wanted.name_text());
+            self.needs.push(match wanted.access {
+                Access::Write => Need::write(what, resource, &name),
+                _ => Need::read(what, resource, &name),
+            });
+        }
     }
 
     fn secret(&mut self) {

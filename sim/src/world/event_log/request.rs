@@ -427,7 +427,8 @@ fn operator(request: &operator::Request) -> Line {
         Operator::SetAutopilotConfiguration { settings, cas } => {
             put("operator/autopilot/configuration", "").params("cas", cas).json(&record(settings))
         }
-        Operator::Activity { .. } => internal("operator/activity"),
+        Operator::Activity { .. } => get("operator/activity", ""),
+        Operator::Locks { prefix, .. } => get("operator/locks", "").params("prefix", [String::from_utf8_lossy(prefix)]),
         Operator::Usage { .. } => get("operator/usage", ""),
         _ => described(request.clone()),
     }
@@ -459,6 +460,13 @@ fn acl(request: &acl::Request) -> Line {
         acl::Request::Info { id, .. } => get("acl/info/", id),
         acl::Request::List { .. } => get("acl/list", ""),
         acl::Request::Replication => get("acl/replication", ""),
+        acl::Request::Check { token, wanted, .. } => {
+            let form = if wanted.is_prefix { "_prefix" } else { "" };
+            get("acl/check", "")
+                .params("permission", [format!("{}{form}:{}", wanted.resource.name(), wanted.access)])
+                .params("name", [wanted.name_text()])
+                .params("accessor", token)
+        }
         acl::Request::Change(change) => acl_change(change),
         acl::Request::Auth(change) => auth_change(change),
         acl::Request::Query { query, .. } => acl_query(query),

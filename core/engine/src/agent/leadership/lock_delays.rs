@@ -69,6 +69,11 @@ impl LockDelays {
         store.lock_delay(key).is_some_and(|delay| self.until.get(&delay).is_none_or(|until| now < *until))
     }
 
+    /// Returns the time until a lock delay ends.
+    pub(crate) fn remaining(&self, now: Instant, delay: Delay) -> Duration {
+        self.until.get(&delay).map_or(delay.length, |until| until.since(now))
+    }
+
     /// Returns the time at which a leader should call [`poll_command`](Self::poll_command).
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.due.first().map(|(until, _)| (*until).max(self.next_command))

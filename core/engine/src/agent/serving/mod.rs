@@ -18,6 +18,8 @@
 //! | `copied.rs` | serves reads from a client agent's copies |
 //! | `local.rs` | serves requests about this agent |
 //! | `read.rs` | answers or blocks reads |
+//! | `locks.rs` | lists locks with their holders and ages |
+//! | `access_check.rs` | answers whether a token has a permission, and why |
 //! | `load.rs` | attributes calls to their sources, and reports the heaviest ones |
 //! | `changes.rs` | serves reads of change streams |
 //! | `write.rs` | validates and proposes writes |
@@ -38,6 +40,7 @@
 //! | `resolution.rs` | resolves tokens through another agent or datacenter |
 //! | `stale_replica.rs` | refuses local tokens while the replicated policies are stale |
 
+mod access_check;
 mod advance;
 mod audit;
 mod authorization;
@@ -54,6 +57,7 @@ mod load;
 mod local;
 mod local_memory;
 mod local_tokens;
+mod locks;
 mod moved_checks;
 mod new_tokens;
 mod offload;

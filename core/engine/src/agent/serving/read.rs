@@ -39,6 +39,13 @@ impl Agent {
                 let activity = self.activity_log.read(authority, *events, *with_failing);
                 Served::Now(Ok(Response::Activity(Box::new(activity))))
             }
+            (Request::Operator(operator::Request::Locks { prefix, .. }), _) => {
+                let meta = ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta() };
+                Served::Now(Ok(Response::Locks(Read { meta, value: Box::new(self.report_locks(authority, prefix)) })))
+            }
+            (Request::Acl(acl::Request::Check { token, wanted, .. }), _) => {
+                Served::Now(self.check_access(authority, caller_token(&self.cx.config, call), *token, wanted))
+            }
             (_, Kind::Read(Source::Cluster, _)) => return self.answer_from_view(ticket),
             (Request::Session(session::Request::Renew { id }), _) => {
                 Served::Now(self.leadership.renew(self.cx.now, &self.store, id))

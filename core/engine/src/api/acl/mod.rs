@@ -6,6 +6,7 @@
 //! combined text.
 
 mod auth;
+mod decision;
 mod jwt_config;
 mod records;
 mod replication;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use auth::{AuthChange, AuthMethod, BindingRule, Login};
+pub use decision::{Decision, Origin, OriginKind};
 pub(crate) use jwt_config::{JwtConfig, KeySource, KeyUrl};
 pub use records::{
     ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Link, NodeIdentity, Policy, Records, Role,
@@ -30,6 +32,7 @@ pub(crate) use subject::Subject;
 
 use super::{ReadOptions, describe};
 use crate::id::Index;
+use crate::rules::acl::Rule;
 pub use crate::rules::acl::Syntax;
 use crate::time::Duration;
 
@@ -221,6 +224,15 @@ pub enum Request {
     Hold(Permission),
     /// Changes an auth method or a binding rule, logs in, or logs out.
     Auth(Box<AuthChange>),
+    /// Asks whether a token has a permission in the datacenter that the call targets, and why.
+    Check {
+        /// The token's accessor, or `None` for the caller's own token.
+        token: Option<Uuid>,
+        /// The permission.
+        wanted: Box<Rule>,
+        /// The consistency mode. The read never blocks.
+        read: ReadOptions,
+    },
 }
 
 describe! {
@@ -271,6 +283,10 @@ describe! {
         read,
     } =>
         kind: Read(Table, read), need: ReadAcl, objects: [];
+    "acl.check": Self::Check { token: None, read, .. } =>
+        kind: Read(Cluster, read), need: Token, objects: [], path: at("acl/check", "");
+    "acl.check": Self::Check { token: Some(id), read, .. } =>
+        kind: Read(Cluster, read), need: ReadAcl, objects: Object::record("token", *id), path: at("acl/check", "");
     "acl.permit.read_acl": Self::Permit(Permission::ReadAcl) =>
         kind: AnyServer, need: ReadAcl, objects: [];
     "acl.permit.write_acl": Self::Permit(Permission::WriteAcl) =>

@@ -145,6 +145,12 @@ impl RuleSet {
         Self { text, syntax: Syntax::POLICY, datacenters }
     }
 
+    /// Returns whether the rules apply in a datacenter.
+    #[must_use]
+    pub fn applies_in(&self, datacenter: &str) -> bool {
+        self.datacenters.is_empty() || self.datacenters.iter().any(|name| name.eq_ignore_ascii_case(datacenter))
+    }
+
     /// Returns rules that grant the given access level to all resources.
     #[must_use]
     pub fn for_everything(access: &str) -> Self {

@@ -7,7 +7,7 @@ use super::{AuthChange, Change, Query, Request, TokenSpec};
 /// The records that a request accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject<'a> {
-    /// The request is about the caller's permissions or the replication status, rather than about stored ACL records.
+    /// The request is about permissions in one datacenter or the replication status, rather than about stored records.
     Agent,
     /// Records that only the primary datacenter manages.
     Global,
@@ -27,7 +27,7 @@ impl Request {
     /// Returns the records that the request accesses.
     pub(crate) fn subject(&self) -> Subject<'_> {
         match self {
-            Self::Permit(_) | Self::Hold(_) | Self::Replication => Subject::Agent,
+            Self::Permit(_) | Self::Hold(_) | Self::Check { .. } | Self::Replication => Subject::Agent,
             Self::Set(token) if !token.id.is_empty() => Subject::Secret(&token.id),
             Self::Clone { id } | Self::Destroy { id } | Self::Info { id, .. } | Self::Resolve { id, .. } => {
                 Subject::Secret(id)

@@ -16,6 +16,7 @@ use crate::api::{
     Call, Consistency, ReadOptions, Request, coordinate, event, health, keyring, prepared, refined, status,
 };
 use crate::protocol::Protocol;
+use crate::rules::acl::{Access, Resource, Rule};
 
 structs! {
     Call { datacenter, token, request }
@@ -31,6 +32,7 @@ structs! {
     acl::Login { auth_method, bearer_token, meta }
     NewSession { name, node, checks, lock_delay, behavior, ttl; V9: check_lists }
     Progress { taken, have }
+    Rule { resource, name, is_prefix, access }
     txn::Request { ops, read }
     KvOp { verb, key, value, flags, index, session }
     CatalogOp { verb, record }
@@ -107,7 +109,8 @@ enums! {
         5 SetAutopilotConfiguration { settings, cas },
         6 AutopilotHealth;
         V9: 7 Usage { read };
-        V10: 8 Activity { events, with_failing, read }
+        V10: 8 Activity { events, with_failing, read };
+        V15: 9 Locks { prefix, read }
     }
     Peer { 0 Address(address), 1 Id(id) }
     snapshot::Request {
@@ -185,8 +188,13 @@ enums! {
         6 Permit(permission),
         7 Replication;
         V9: 8 Change(change), 9 Query { query, read };
-        V10: 10 Changes { cursor, read }, 11 Auth(change)
+        V10: 10 Changes { cursor, read }, 11 Auth(change);
+        V15: 12 Check { token, wanted, read }
     } => local(Hold)
+    Resource {
+        0 Acl, 1 Agent, 2 Command, 3 Event, 4 Exec, 5 Key, 6 Keyring, 7 Node, 8 Operator, 9 Query, 10 Service, 11 Session
+    }
+    Access { 0 Deny, 1 Read, 2 List, 3 Write }
     acl::Change {
         0 Bootstrap { secret },
         1 CreateToken(token),

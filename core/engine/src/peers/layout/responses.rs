@@ -1,7 +1,7 @@
 //! The layout of the replies to forwarded calls.
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
-use crate::api::acl::Replication;
+use crate::api::acl::{Decision, Origin, OriginKind, Replication};
 use crate::api::activity::{self, Activity, FailingSince};
 use crate::api::agent::{AgentInfo, Member, MemberStatus, Settings};
 use crate::api::catalog::{self, NodeServices};
@@ -13,6 +13,7 @@ use crate::api::health;
 use crate::api::keyring::Ring;
 use crate::api::kv;
 use crate::api::load;
+use crate::api::locks;
 use crate::api::operator::{Health, Problem, RaftConfiguration, RaftServer, ServerHealth, Usage};
 use crate::api::prepared::ExecutedQuery;
 use crate::api::snapshot::{self, Image};
@@ -21,6 +22,7 @@ use crate::api::{Read, ReadMeta, Response, cached, storage};
 use crate::error::{Busy, CommitFailure, Error, EventFilter};
 use crate::id::UuidError;
 use crate::protocol::Protocol;
+use crate::rules::acl::Basis;
 
 /// Encodes a prepared query's result with its ties, or a response with its caveat. Other cached answers never leave an
 /// agent. From protocol 13 on, a number says which of them follows.
@@ -118,6 +120,12 @@ structs! {
     load::Cost { requests, rows, bytes }
     FailingSince { node, check, status, time }
     activity::Event { time, kind, node, service, key, name, detail }
+    locks::Report { now, locks, sessions, semaphores, delays, is_filtered, is_truncated }
+    locks::Lock { entry, acquired }
+    locks::Acquired { time, is_exact }
+    locks::Delay { key, remaining }
+    Decision { is_allowed, basis, origins, accessor, label }
+    Origin { kind, name, role }
     Usage { nodes, services, instances, servers }
     Ring { wan, datacenter, keys, nodes, refused, errors }
     Inbox { id, peer, address }
@@ -172,7 +180,7 @@ enums! {
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
         V10: 45 AclChanges(read), 46 History(read), 47 Changes(read), 52 Activity(activity), 60 KvPage(read);
         V12: 70 Cached(answer);
-        V15: 80 Enrollment(answer)
+        V15: 80 Enrollment(answer), 81 Locks(read), 82 Decision(decision)
     } => local(Refetched, TlsStatus)
     kv::PageItems { 0 Entries(entries), 1 Keys(keys); V12: 2 Sizes(report) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
@@ -189,6 +197,11 @@ enums! {
         13 SessionEnded, 14 JobStarted, 15 JobEnded;
         V12: 16 SnapshotRestored
     }
+    Basis {
+        0 Disabled, 1 Management, 2 Rule(rule), 3 HiddenRule, 4 DefaultPolicy, 5 NeedsRule, 6 NotEnforced, 7 DownPolicy,
+        8 Unparsable, 9 InvalidToken
+    }
+    OriginKind { 0 Token, 1 Policy, 2 ServiceIdentity, 3 NodeIdentity, 4 Role }
     EventFilter { 0 Node, 1 Service, 2 Tag }
     UuidError { 0 Length, 1 Hyphens(count), 2 HalfByte, 3 Digit(byte) }
     Busy {

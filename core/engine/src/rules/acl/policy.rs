@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 
+use serde::{Deserialize, Serialize};
+
 use super::key_range::KeyRange;
 use super::parse::Syntax;
 use crate::case::without_case;
 use crate::rules::hcl;
 
 /// The access level that a rule grants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Access {
     /// No access.
     Deny,
@@ -80,8 +82,55 @@ impl Prefixes {
 
     /// Returns the access level for `name`, considering only prefix rules.
     fn access_by_prefix<'a>(all: impl Iterator<Item = &'a Self>, name: &[u8]) -> Option<Access> {
+        Self::longest_of_all(all, name).map(|(_, access)| access)
+    }
+
+    /// Returns the length and the access level of the longest prefix rule that matches `name` in several policies.
+    fn longest_of_all<'a>(all: impl Iterator<Item = &'a Self>, name: &[u8]) -> Option<(usize, Access)> {
         let found = all.filter_map(|rules| rules.longest_prefix(name));
-        found.reduce(|a, b| if a.0 == b.0 { (a.0, stricter(a.1, b.1)) } else { a.max(b) }).map(|(_, access)| access)
+        found.reduce(|a, b| if a.0 == b.0 { (a.0, stricter(a.1, b.1)) } else { a.max(b) })
+    }
+
+    /// Returns the access level of the rule for exactly this name or prefix.
+    pub(super) fn get(&self, name: &[u8], is_prefix: bool) -> Option<Access> {
+        if is_prefix { self.prefixes.get(name) } else { self.names.get(name) }.copied()
+    }
+
+    /// Returns the rule that decides [`access`](Self::access), in the form of [`rules`](Self::rules).
+    pub(super) fn deciding<'a, 'n>(
+        all: impl Iterator<Item = &'a Self> + Clone,
+        name: &'n [u8],
+    ) -> Option<(&'n [u8], bool, Access)> {
+        if all.clone().any(|rules| rules.names.contains_key(name)) {
+            return Self::access(all, name).map(|access| (name, false, access));
+        }
+        Self::longest_of_all(all, name).map(|(length, access)| (&name[..length], true, access))
+    }
+
+    /// Returns the rule that decides [`grant_all`](Self::grant_all). That is the rule which covers the prefix, unless it
+    /// grants `wanted` and a rule below the prefix does not.
+    pub(super) fn deciding_below<'a: 'n, 'n>(
+        all: &(impl Iterator<Item = &'a Self> + Clone),
+        prefix: &'n [u8],
+        wanted: Access,
+        default: Access,
+    ) -> Option<(&'n [u8], bool, Access)> {
+        let covering =
+            Self::longest_of_all(all.clone(), prefix).map(|(length, access)| (&prefix[..length], true, access));
+        if covering.map_or(default, |(.., access)| access) < wanted {
+            return covering;
+        }
+        for rules in all.clone() {
+            for (of_form, is_prefix) in [(&rules.prefixes, true), (&rules.names, false)] {
+                for (name, _) in starting_with(of_form, prefix) {
+                    let merged = all.clone().filter_map(|rules| rules.get(name, is_prefix)).reduce(stricter);
+                    if let Some(access) = merged.filter(|access| *access < wanted) {
+                        return Some((name, is_prefix, access));
+                    }
+                }
+            }
+        }
+        covering
     }
 
     /// Returns whether the combined rules of several policies grant at least `wanted` for every name with this prefix.

@@ -216,8 +216,8 @@ pub(crate) fn exportable(config: &Config, store: &Store) -> Store {
 }
 
 /// Returns whether a request must be served by the datacenter that stores the tokens.
-const fn is_about_tokens(request: &acl::Request) -> bool {
-    !matches!(request, acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication)
+fn is_about_tokens(request: &acl::Request) -> bool {
+    request.subject() != Subject::Agent
 }
 
 /// Fills in the default values of an ACL request, such as the caller's own token. Routes the request to the primary
@@ -261,7 +261,7 @@ pub(crate) fn without_tokens(config: &Config, request: &acl::Request) -> Option<
     if !config.acl.is_on() {
         return match request {
             acl::Request::Permit(_) => Some(Ok(Response::Done(true))),
-            acl::Request::Hold(_) => None,
+            acl::Request::Hold(_) | acl::Request::Check { .. } => None,
             _ => Some(Err(Error::AclDisabled)),
         };
     }

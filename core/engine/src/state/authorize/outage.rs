@@ -101,7 +101,9 @@ fn hides_result(caller: &Authority, request: &Request) -> bool {
         }
         Request::Agent(request) => is_local_listing(request) && caller.has_version_8(),
         Request::Event(request) => matches!(request, event::Request::List { .. }) && caller.has_version_8(),
-        Request::Operator(request) => matches!(request, operator::Request::Activity { .. }),
+        Request::Operator(request) => {
+            matches!(request, operator::Request::Activity { .. } | operator::Request::Locks { .. })
+        }
         // These requests are allowed or denied as a whole.
         Request::Acl(_)
         | Request::Enrollment(_)

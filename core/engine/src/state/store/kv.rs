@@ -445,6 +445,10 @@ impl Table {
         pending
     }
 
+    pub(super) const fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
     /// Returns the lock delay of a key.
     pub(super) fn delay_of(&self, key: &[u8]) -> Option<Delay> {
         let pending = self.rows.get(key).map_or_default(|row| self.backlog.pending(&row));

@@ -76,6 +76,16 @@ impl Locks {
         self.held.get(&session).into_iter().flatten()
     }
 
+    /// Returns the number of keys that a session holds.
+    pub(super) fn count_held_by(&self, session: SessionId) -> usize {
+        self.held.get(&session).map_or(0, OrdSet::len)
+    }
+
+    /// Returns the keys that any session holds, ordered by session.
+    pub(super) fn all_held(&self) -> impl Iterator<Item = &Key> {
+        self.held.values().flatten()
+    }
+
     /// Releases all keys that a session holds, and returns them.
     pub(super) fn release_all(&mut self, session: SessionId) -> OrdSet<Key> {
         self.held.remove(&session).unwrap_or_default()

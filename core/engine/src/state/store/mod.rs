@@ -486,6 +486,26 @@ impl Store {
         ids.into_iter().filter_map(|id| self.session(id))
     }
 
+    /// Returns the locked keys, in no useful order. The result may contain keys whose deletion is pending.
+    pub(crate) fn locked_keys(&self) -> impl Iterator<Item = &api::kv::Key> {
+        self.kv.locks().all_held()
+    }
+
+    /// Returns the number of keys that a session holds.
+    pub(crate) fn count_locks_of(&self, session: SessionId) -> usize {
+        self.kv.locks().count_held_by(session)
+    }
+
+    /// Returns the entry of a key without its value.
+    pub(crate) fn lock_entry(&self, key: &[u8]) -> Option<api::kv::Entry> {
+        self.kv.entry(key).map(|row| row.without_value())
+    }
+
+    /// Returns the entry of a key, which shares its value with the store.
+    pub(crate) fn shared_entry(&self, key: &[u8]) -> Option<api::kv::Entry> {
+        self.kv.entry(key).map(|row| row.entry())
+    }
+
     /// Returns the lock delay of a key. `None` means that the key can be locked as soon as it has no holder.
     #[must_use]
     pub fn lock_delay(&self, key: &[u8]) -> Option<Delay> {

@@ -2,6 +2,7 @@
 //! by its secret.
 
 mod body;
+pub(crate) mod check;
 pub(crate) mod json;
 pub(crate) mod login;
 pub(crate) mod records;

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use lictor_api::text;
-use lictor_core::acl::{Access, Policy};
+use lictor_core::acl::{Policy, Rule};
 use lictor_core::api::acl::{Grants, Query, Records, RuleSet};
 use maud::{Html, html};
 use uuid::Uuid;
@@ -26,14 +25,9 @@ struct Source {
     rules: RuleSet,
 }
 
-/// The target of a rule. The first field is the resource type. For named resources, the second field holds the name and
-/// whether that name is a prefix.
-type Scope = (&'static str, Option<(String, bool)>);
-
-/// A merged rule.
-struct Rule {
-    scope: Scope,
-    access: Access,
+/// A rule that remains after merging.
+struct Merged {
+    rule: Rule,
     /// The sources, such as policies, that define exactly this rule. Each value is an index into the list of sources.
     sources: Vec<usize>,
 }
@@ -44,10 +38,7 @@ pub(super) async fn render(reader: &Reader<'_>, grants: &Grants, own: Option<Rul
     let place = reader.place;
     let mut sources = sources(reader, grants).await?;
     sources.extend(own.map(|rules| Source { policy: None, name: "the token itself".to_owned(), rules }));
-    sources.retain(|Source { rules, .. }| {
-        rules.datacenters.is_empty()
-            || rules.datacenters.iter().any(|only| only.eq_ignore_ascii_case(&place.datacenter))
-    });
+    sources.retain(|source| source.rules.applies_in(&place.datacenter));
     let merging = reader.visitor.memory.convert(move || (merge(&sources), sources));
     let (rules, sources) = merging.await.map_err(|_| reader.note(Failure::unavailable("the agent is busy")))?;
     Ok(html! {
@@ -72,69 +63,52 @@ async fn sources(reader: &Reader<'_>, grants: &Grants) -> Result<Vec<Source>, Fa
         policies.iter().filter(|policy| all().flat_map(|grants| &grants.policies).any(|link| link.id == policy.id));
     let linked = linked.map(|one| Source { policy: Some(one.id), name: one.name.clone(), rules: one.rules.clone() });
     let identities = all().flat_map(|grants| {
-        let services = grants.services.iter().map(|service| format!("service identity {}", service.name));
-        let names = services.chain(grants.nodes.iter().map(|node| format!("node identity {}", node.name)));
-        names.zip(grants.identity_rules()).map(|(name, rules)| Source { policy: None, name, rules })
+        let identities = grants.identities().zip(grants.identity_rules());
+        identities.map(|(identity, rules)| Source { policy: None, name: identity.to_string(), rules })
     });
     Ok(linked.chain(identities).collect())
 }
 
 /// Merges the rules of all sources. Fails if the rules of one source cannot be parsed.
-fn merge(sources: &[Source]) -> Result<Vec<Rule>, String> {
+fn merge(sources: &[Source]) -> Result<Vec<Merged>, String> {
     let mut merged = Policy::default();
-    let mut origins: BTreeMap<(Scope, Access), Vec<usize>> = BTreeMap::new();
+    let mut origins: BTreeMap<Rule, Vec<usize>> = BTreeMap::new();
     for (position, source) in sources.iter().enumerate() {
         let policy = Policy::parse_as(&source.rules.text, source.rules.syntax)
             .map_err(|why| format!("The rules of {} cannot be parsed, so all access is denied: {why}", source.name))?;
-        for rule in rules_of(&policy) {
+        for rule in policy.each_rule() {
             origins.entry(rule).or_default().push(position);
         }
         merged.merge(policy);
     }
-    let mut rules = rules_of(&merged);
+    let mut rules: Vec<_> = merged.each_rule().collect();
     rules.sort();
-    let with_sources = |rule: (Scope, Access)| {
-        let sources = origins.remove(&rule).unwrap_or_default();
-        Rule { scope: rule.0, access: rule.1, sources }
-    };
-    Ok(rules.into_iter().map(with_sources).collect())
+    Ok(rules.into_iter().map(|rule| Merged { sources: origins.remove(&rule).unwrap_or_default(), rule }).collect())
 }
 
-fn rules_of(policy: &Policy) -> Vec<(Scope, Access)> {
-    let Policy { keys, services, agents, nodes, sessions, events, queries, commands, keyring, operator, exec, acl } =
-        policy;
-    let resources = ["key", "service", "agent", "node", "session", "event", "query", "command"];
-    let named = resources.into_iter().zip([keys, services, agents, nodes, sessions, events, queries, commands]);
-    let named = named.flat_map(|(resource, rules)| {
-        rules.rules().map(move |(name, is_prefix, access)| ((resource, Some((text(name), is_prefix))), access))
-    });
-    let general = ["keyring", "operator", "exec", "acl"].into_iter().zip([keyring, operator, exec, acl]);
-    named.chain(general.filter_map(|(resource, access)| Some(((resource, None), (*access)?)))).collect()
-}
-
-fn rule_table(place: &Place, rules: &[Rule], sources: &[Source]) -> Html {
+fn rule_table(place: &Place, rules: &[Merged], sources: &[Source]) -> Html {
     let paged = Paged::detail(place, rules);
     let rows = html! {
-        @for rule in paged.rows {
+        @for Merged { rule, sources: origins } in paged.rows {
             tr {
-                td.num { (rule.scope.0) }
+                td.num { (rule.resource.name()) }
                 td {
-                    @match &rule.scope.1 {
-                        Some((prefix, true)) if !prefix.is_empty() => { "prefix " code { (name(prefix)) } },
-                        Some((exact, false)) => { code { (name(exact)) } },
-                        _ => "all",
+                    @if !rule.resource.has_names() || rule.is_prefix && rule.name.is_empty() {
+                        "all"
+                    } @else {
+                        @if rule.is_prefix { "prefix " } code { (name(&rule.name_text())) }
                     }
                 }
                 td.num { strong { (rule.access.to_string()) } }
                 td.rest {
-                    @for (position, source) in rule.sources.iter().take(SHOWN_SOURCES).map(|one| &sources[*one]).enumerate() {
+                    @for (position, source) in origins.iter().take(SHOWN_SOURCES).map(|one| &sources[*one]).enumerate() {
                         @if position > 0 { ", " }
                         @match source.policy {
                             Some(id) => (link(&place.to(Page::Access(urls::Records::Policies, Some(id))), &source.name)),
                             None => (name(&source.name)),
                         }
                     }
-                    (more(rule.sources.len(), SHOWN_SOURCES))
+                    (more(origins.len(), SHOWN_SOURCES))
                 }
             }
         }
@@ -151,6 +125,8 @@ fn rule_table(place: &Place, rules: &[Rule], sources: &[Source]) -> Html {
 
 #[cfg(test)]
 mod tests {
+    use lictor_core::acl::{Access, Resource};
+
     use super::*;
 
     #[test]
@@ -160,7 +136,7 @@ mod tests {
             Source { policy: None, name: access.to_owned(), rules }
         };
         let rules = merge(&["write", "deny", "read"].map(source)).unwrap();
-        let found: Vec<_> = rules.into_iter().map(|rule| (rule.scope, rule.access, rule.sources)).collect();
-        assert_eq!(found, [(("key", Some(("a/".to_owned(), true))), Access::Deny, vec![1])]);
+        let found: Vec<_> = rules.into_iter().map(|merged| (merged.rule, merged.sources)).collect();
+        assert_eq!(found, [(Rule::prefix(Resource::Key, "a/", Access::Deny), vec![1])]);
     }
 }

@@ -43,6 +43,7 @@ pub(super) fn needs_fresh_id(request: &Request) -> bool {
         | Request::Auth(_)
         | Request::Permit(_)
         | Request::Hold(_)
+        | Request::Check { .. }
         | Request::Replication => false,
     }
 }

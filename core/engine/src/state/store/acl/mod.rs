@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `named.rs` | policies and roles |
 //! | `rules.rs` | the permissions of a token |
+//! | `origins.rs` | the policy, role or identity that a rule comes from |
 //! | `change.rs` | commands |
 //! | `query.rs` | reads |
 //! | `changed.rs` | the index at which the rules of a token last changed |
@@ -30,6 +31,7 @@ mod local;
 mod login;
 mod methods;
 mod named;
+mod origins;
 mod own_records;
 mod query;
 mod replica;

@@ -45,6 +45,7 @@ impl TokenTopic {
             | Request::Auth(_)
             | Request::Permit(_)
             | Request::Hold(_)
+            | Request::Check { .. }
             | Request::Replication => None,
         }
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use super::Tokens;
 use crate::api::Error;
 use crate::api::acl::{Grants, Kind, Link, RuleSet, Token, TokenDetails};
-use crate::rules::acl::{Authority, BadRules, Holder, MAX_RULES_BYTES, Policy, Syntax};
+use crate::rules::acl::{Authority, BadRules, Basis, Holder, MAX_RULES_BYTES, Policy, Syntax};
 use crate::state::store::size;
 
 static EVERYTHING: LazyLock<RuleSet> = LazyLock::new(|| RuleSet::for_everything("write"));
@@ -49,9 +49,18 @@ impl Parsed {
         1280 + 5 * self.written.text.len() as u64
     }
 
-    fn applies_in(&self, datacenter: &str) -> bool {
-        let only = &self.written.datacenters;
-        only.is_empty() || only.iter().any(|name| name.eq_ignore_ascii_case(datacenter))
+    pub(super) fn applies_in(&self, datacenter: &str) -> bool {
+        self.written.applies_in(datacenter)
+    }
+
+    /// Returns whether these rules contribute the reason for a decision.
+    pub(super) fn causes(&self, basis: &Basis) -> bool {
+        match basis {
+            Basis::Rule(rule) => self.policy.as_ref().is_some_and(|policy| policy.has_rule(rule)),
+            Basis::Management => self.allows_everything,
+            Basis::Unparsable => self.policy.is_none(),
+            _ => false,
+        }
     }
 }
 
