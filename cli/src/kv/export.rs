@@ -43,9 +43,13 @@ pub(crate) struct Args {
 
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let prefix = only_key(args.prefix)?;
-    let document = match &args.snapshot {
-        Some(file) => from_snapshot(file, &prefix)?,
-        None => from_cluster(&Client::new(args.client).map_err(failed)?, &prefix, args.allow_changes)?,
+    let document = if let Some(file) = &args.snapshot {
+        from_snapshot(file, &prefix)?
+    } else {
+        let client = Client::new(args.client).map_err(failed)?;
+        let document = from_cluster(&client, &prefix, args.allow_changes)?;
+        warn_of_unreadable_keys(&client, &prefix);
+        document
     };
     if document.is_empty() && args.snapshot.is_some() {
         hint::hint(format_args!("No key in the snapshot has the prefix {prefix:?}."));
@@ -60,6 +64,15 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         }
         // A reader that has closed the pipe wants no more output.
         _ => Ok(()),
+    }
+}
+
+/// Warns if the token's rules hide a part of `prefix`. Agents of earlier releases cannot tell.
+fn warn_of_unreadable_keys(client: &Client, prefix: &str) {
+    if client.call(|api| api.acl().check("key_prefix:read", prefix)).is_ok_and(|decision| !decision.allowed) {
+        complain!(
+            "Warning: the export may be incomplete, because your ACL token cannot read every key under {prefix:?}."
+        );
     }
 }
 

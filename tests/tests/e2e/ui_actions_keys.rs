@@ -138,6 +138,10 @@ fn folder_tools_are_limited_by_the_token() {
         http.read().unwrap().text().to_owned()
     };
     let seen = |page: &str| page.split("name=\"seen\" value=\"").nth(1).unwrap().split('"').next().unwrap().to_owned();
+    let secret = reader.trim_start_matches("X-Consul-Token: ");
+    let warns =
+        |prefix| agent.run(&["kv", "export", &format!("-token={secret}"), prefix]).1.contains("may be incomplete");
+    assert!(warns("") && !warns("public/"));
     let exported = get("keys/export");
     assert!(exported.contains("public/motd") && !exported.contains("classified"), "{exported}");
     let (delete, data) = ("keys/delete?name=public/", "data=[{\"key\":\"public/motd\"}]");

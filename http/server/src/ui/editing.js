@@ -103,8 +103,13 @@
       const response = await fetch(link.href, { headers: token ? { "X-Consul-Token": token } : {}, cache: "no-store" });
       if (!response.ok) return lictor().report(`Exporting failed: ${(await response.text()).slice(0, 300)}.`);
       const href = URL.createObjectURL(await response.blob());
-      Object.assign(document.createElement("a"), { href, download: link.download }).click();
+      const download = response.headers.get("Content-Disposition")?.split("filename=")[1] ?? "keys.json";
+      Object.assign(document.createElement("a"), { href, download }).click();
       setTimeout(() => URL.revokeObjectURL(href), 60_000);
+      const coverage = response.headers.get("X-Lictor-Export");
+      if (coverage === "complete") return lictor().report("The folder was exported.", "good");
+      const cause = coverage === "partial" ? "cannot read the whole folder" : "could not be checked for access to the whole folder";
+      lictor().report(`The export may be incomplete: your token ${cause}.`, "warn");
     } catch {
       lictor().report("Exporting failed: the agent is not responding.");
     }

@@ -38,7 +38,7 @@ pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key) -> Content {
         div.buttons.tools {
             a.button.primary href=(tool(KeyTool::New)) { "New key" }
             a.button href=(tool(KeyTool::Import)) { "Import" }
-            a.button #export href=(tool(KeyTool::Export)) download=(export::file_name(prefix)) { "Export" }
+            a.button #export href=(tool(KeyTool::Export)) download { "Export" }
             a.button href=(tool(KeyTool::Deleted)) { "Deleted keys" }
             @if !prefix.is_empty() { a.button href=(tool(KeyTool::Delete)) { "Delete folder…" } }
         }
