@@ -71,6 +71,7 @@ RECIPES = {
     "acl binding-rule read": Recipe(("-id=@app-rule@",)),
     "acl binding-rule update": Recipe(("-id=@spare-rule@ -description=fresh",), scratch.AUTH_METHODS),
     "acl bootstrap": Recipe(fails="the configuration has a management token"),
+    "acl check": Recipe(("key:read app/leader",)),
     "acl policy create": Recipe(
         ("-name=fresh -rules=@rules.hcl", "-name=fresh -from-token=@legacy-token@"), scratch.POLICIES
     ),
@@ -103,6 +104,7 @@ RECIPES = {
     "event": Recipe(("-name=app payload",), scratch.NO_TRACE),
     "exec": Recipe(("-node=client1 -wait=30s -wait-repl=1ms echo fresh",), scratch.NO_TRACE, Detail.JSON),
     "force-leave": Recipe(("ext1",), scratch.NO_TRACE),
+    "health": Recipe(("consul", "web"), detail=Detail.FIELDS),
     "info": MEASUREMENTS,
     "intention": UNSUPPORTED,
     "join": Recipe((ADDRESSES[SERVER],), scratch.NO_TRACE),
@@ -136,6 +138,7 @@ RECIPES = {
     "kv ttl": Recipe(("app/lease", "app/leader"), detail=Detail.JSON),
     "leave": Recipe(area=scratch.DEPARTURE, phase=Phase.DEPARTURES, is_slow=True),
     "lock": Recipe(("app/spare/lock echo fresh", "-child-exit-code app/spare/lock false"), scratch.KEYS),
+    "locks": Recipe(("app/",), detail=Detail.FIELDS),
     "login": Recipe(("-method=app -bearer-token-file=jwt -token-sink-file=sink",), scratch.LOGINS),
     "logout": Recipe(area=scratch.LOGINS, token="@login-secret@"),
     "maint": Recipe(("-enable", "", "-disable", "-enable -service=spare"), scratch.LOCAL),
@@ -264,6 +267,7 @@ VALUES = {
 }
 # The values that differ for one command. An empty tuple means that the command's forms already have the option.
 COMMAND_VALUES = {
+    "acl check -id": (APP_ACCESSOR,),
     "kv export -snapshot": ("saved.snap",),
     "exec -min-healthy-time": ("1ms",),
     "exec -node": (),

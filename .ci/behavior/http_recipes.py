@@ -68,6 +68,7 @@ FILTERS = (
 
 # The values of a parameter that is no switch. The first value is valid, and narrow tokens get only that one.
 VALUES = {
+    "accessor": (APP_ACCESSOR,),
     "acquire": ("@app-session@", ABSENT_ID),
     "address": ("192.0.2.9:8300",),
     "after": ("app/config/color",),
@@ -91,6 +92,7 @@ VALUES = {
     "node": ("ext1",),
     "node-meta": ("rack:1",),
     "note": ("fresh",),
+    "permission": ("key:read",),
     "policy": ("@app-policy@",),
     "prefix": ("app/",),
     "reason": ("fresh",),
@@ -231,6 +233,8 @@ RECIPES = {
     "PUT operator/raft/transfer-leader": Recipe(scratch.NO_TRACE, fails=ONE_SERVER),
     "PUT operator/autopilot/configuration": Recipe(scratch.AUTOPILOT, body={"MaxTrailingLogs": 300}),
     "GET operator/top": MEASUREMENTS,
+    "GET operator/activity": MEASUREMENTS,
+    "GET operator/locks": MEASUREMENTS,
     "GET operator/keyring": Recipe(scratch.KEYRING),
     "POST operator/keyring": Recipe(scratch.KEYRING, body={"Key": FRESH_GOSSIP_KEY}),
     "PUT operator/keyring": Recipe(scratch.KEYRING, body={"Key": GOSSIP_KEY}),
@@ -246,6 +250,7 @@ RECIPES = {
     "PUT snapshot": Recipe(scratch.SNAPSHOT, body="@snapshot", phase=Phase.RESTORES),
     "PUT acl/bootstrap": Recipe(scratch.NO_TRACE, fails="the configuration has a management token"),
     "PUT acl/token": Recipe(scratch.TOKENS, body={**GRANTS, "Roles": [{"Name": "app"}], "ExpirationTTL": "1h"}),
+    "GET acl/check": Recipe(objects=("?permission=key:read&name=app/leader",)),
     "GET acl/token/<accessor>": Recipe(objects=(APP_ACCESSOR, "@legacy-token@", "@management-token@")),
     "PUT acl/token/<accessor>/clone": Recipe(scratch.TOKENS, (SPARE_ACCESSOR,), {"Description": "fresh"}),
     "PUT acl/token/<accessor>": Recipe(scratch.TOKENS, (SPARE_ACCESSOR,), GRANTS),

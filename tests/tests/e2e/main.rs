@@ -30,6 +30,7 @@ mod consul_name;
 mod consul_versions;
 mod datacenters;
 mod deleted_files;
+mod diagnosis;
 mod discovery;
 mod disk_full;
 mod dns;

@@ -80,16 +80,16 @@ fn check(route: &Route, method: &str, params: &[&str], is_consul_route: bool) ->
 fn no_route_or_parameter_reaches_a_blocked_object() {
     // The OpenAPI description contains no stored objects, and `restrictions/tests.rs` covers snapshots.
     for route in routes::all().filter(|route| route.path != openapi::PATH && route.path != "snapshot") {
-        let lists_sizes = route.path == "operator/storage";
+        let lists_keys = ["operator/storage", "operator/locks"].contains(&route.path);
         let is_consul_route =
-            !lists_sizes && CONSUL_ROUTES.split(' ').any(|first| route.path.split('/').next() == Some(first));
+            !lists_keys && CONSUL_ROUTES.split(' ').any(|first| route.path.split('/').next() == Some(first));
         let all: Vec<&str> = route.params.split_whitespace().collect();
         for method in route.methods.split(", ") {
             let mut is_covered = is_consul_route;
             for subset in 0..1_u32 << all.len() {
                 let params: Vec<&str> =
                     (0..all.len()).filter(|bit| (subset >> bit) & 1 == 1).map(|bit| all[bit]).collect();
-                if lists_sizes && !params.contains(&"prefix") {
+                if lists_keys && !params.contains(&"prefix") {
                     // The request covers all keys.
                     let translation = translate("/v1/kv/other/", method, &target(route, &params));
                     assert!(matches!(translation, Translation::Respond(_)), "{params:?}");
