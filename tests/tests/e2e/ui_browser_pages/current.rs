@@ -125,8 +125,10 @@ pub(super) fn back_and_deregistration_keep_the_place(Stage { server, browser, ..
         tab.wait_for_text("#flash", "The registration was removed.");
     };
     tab.go(&url(server, "services/many?q=many-c2"));
+    let place = "[location.pathname, new URLSearchParams(location.search).get('q'), history.length]";
+    let before = tab.evaluate(place);
     deregister();
-    assert_eq!(tab.call("url", &json!([])), url(server, "services/many?q=many-c2"));
+    assert_eq!(tab.evaluate(place), before);
     tab.wait_for_text(".chips [aria-current]", "All 9");
 
     // A service ends with its last instance.

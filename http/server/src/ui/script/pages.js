@@ -58,7 +58,7 @@ function arrive(page, response, kept) {
   // The message that `done` stands for is shown once.
   const target = reached.pathname + reached.search.replace(/[?&]done=\w+$/, "");
   scrollPositions.set(shown, scrollY);
-  if (target === here()) history.replaceState(null, "", target);
+  if (normalized(target) === normalized(here())) history.replaceState(null, "", target);
   else history.pushState(null, "", target);
   shown = target;
 
@@ -68,6 +68,13 @@ function arrive(page, response, kept) {
   messageEnd = undefined;
   if (part("flash").querySelector(".good")) letMessageExpire();
   scrollTo(0, 0);
+}
+
+/** Returns a URL in one spelling. The agent and the browser encode and order parameters differently. @param {string} url */
+function normalized(url) {
+  const { pathname, searchParams } = new URL(url, location.href);
+  searchParams.sort();
+  return `${pathname}?${searchParams}`;
 }
 
 function focusHeading() {
