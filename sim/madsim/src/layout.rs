@@ -17,6 +17,8 @@ pub(crate) const CLIENT_TOKEN: &str = "00000000-0000-4000-8000-00000000cccc";
 
 // The following paths are relative to a host's directory.
 pub(crate) const CONFIG_DIRECTORY: &str = "etc";
+/// The file with a plan's `settings`, whose name sorts last.
+pub(crate) const SETTINGS_FILE: &str = "etc/the-plan.json";
 pub(crate) const DATA_DIRECTORY: &str = "data";
 pub(crate) const BACKUP_DIRECTORY: &str = "backups";
 pub(crate) const LOG_DIRECTORY: &str = "log";

@@ -8,6 +8,7 @@ use lictor_sim::fault::network::Cut;
 use super::file::DEFAULT_RECOVERY;
 use super::{Driver, Fault, Kind, Plan, Scenario, Workload};
 use crate::random::Random;
+use crate::user_config::Overrides;
 
 impl Plan {
     /// Draws a plan. Without `client_agents`, the seed decides their number too.
@@ -27,6 +28,7 @@ impl Plan {
             recovery: DEFAULT_RECOVERY,
             max_outage: None,
             driver: draw_driver(random),
+            settings: Overrides::default(),
             faults: Vec::new(),
         };
         plan.driver.acl |= scenario.has_acl;

@@ -11,13 +11,14 @@ use serde_json::{Map, Value, json};
 
 use super::fault::read_duration;
 use super::{Driver, Fault, MAX_CLIENT_AGENTS, Plan, Scenario, Workload};
+use crate::user_config::Overrides;
 
 /// The fields that `lictor-sim` reads for this program.
 const SHARED_FIELDS: [&str; 9] =
     ["seed", "servers", "client_agents", "raft_multiplier", "clients", "keys", "duration", "recovery", "max_outage"];
 
 /// The fields that this program reads itself.
-const OWN_FIELDS: [&str; 5] = ["comment", "scenario", "workloads", "driver", "faults"];
+const OWN_FIELDS: [&str; 6] = ["comment", "scenario", "workloads", "driver", "settings", "faults"];
 
 /// The maximum number of key clients. More would use up the connections of an agent with few open files.
 const MAX_CLIENTS: usize = 8;
@@ -61,6 +62,7 @@ impl Plan {
             max_outage: time("max_outage")?,
             workloads,
             driver,
+            settings: root.get("settings").map(|node| read_settings(&node)).transpose()?.unwrap_or_default(),
             faults: Vec::new(),
         };
         let has_duration = root.get("duration").is_some();
@@ -96,6 +98,7 @@ impl Plan {
             ("max_outage", json!(self.max_outage.map(duration::format))),
             ("workloads", json!(self.workloads)),
             ("driver", json!(self.driver)),
+            ("settings", json!((!self.settings.is_empty()).then_some(&self.settings))),
         ];
         fields.retain(|(_, value)| !value.is_null());
         fields
@@ -128,6 +131,14 @@ fn read_outline(root: &Node<'_>) -> Result<lictor_sim::Plan, String> {
         root.get(key).map(|node| node.integer(0, most as i128)).transpose()?;
     }
     Value::Object(shared).to_string().parse()
+}
+
+fn read_settings(node: &Node<'_>) -> Result<Overrides, String> {
+    let mut settings = Overrides::default();
+    for (name, field) in node.fields()? {
+        settings.insert(name, field.value.clone()).map_err(|why| node.error(why))?;
+    }
+    Ok(settings)
 }
 
 fn read_driver(node: &Node<'_>) -> Result<Driver, String> {
@@ -177,6 +188,9 @@ mod tests {
             (json!({ "duration": "5s", "faults": [{ "at": "5s", "stop": "n1" }] }), "can never fire"),
             (json!({ "driver": { "open_files": 10 } }), "driver.open_files: expected an integer from 384"),
             (json!({ "driver": { "htps": true } }), "unknown field `htps`"),
+            (json!({ "settings": { "log_file": "/var/log/a" } }), "`log_file` cannot be simulated"),
+            (json!({ "settings": { "backup": { "directory": "/a" } } }), "`backup` cannot be simulated"),
+            (json!({ "settings": { "a..b": 1 } }), "`a..b` is not the name of a setting"),
             (json!({ "workloads": ["exec"] }), "unknown variant `exec`"),
             (json!({ "clients": [{ "host": "n1" }] }), "clients: expected an integer"),
         ] {

@@ -12,6 +12,7 @@ pub(crate) use fault::{Fault, Kind};
 use serde::{Deserialize, Serialize};
 
 use crate::report::count;
+use crate::user_config::Overrides;
 
 /// The maximum number of client agents. Each has its own threads and files, so a large cluster is too slow.
 pub(crate) const MAX_CLIENT_AGENTS: usize = 32;
@@ -34,6 +35,8 @@ pub(crate) struct Plan {
     pub(crate) max_outage: Option<Duration>,
     pub(crate) workloads: BTreeSet<Workload>,
     pub(crate) driver: Driver,
+    /// The settings of all agents that override their files and `raft_multiplier`.
+    pub(crate) settings: Overrides,
     pub(crate) faults: Vec<Fault>,
 }
 

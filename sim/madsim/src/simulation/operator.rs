@@ -154,7 +154,8 @@ pub(super) async fn supervise(run: Rc<Run>) {
 fn handle_exit(run: &Run, agent: &Agent) {
     let name = &agent.name;
     let last_words = run.recorder.last_words(agent.host);
-    if agent.started_at.get() < PAUSE && !run.configs.is_empty() {
+    let has_users_settings = !run.configs.is_empty() || !run.plan.settings.is_empty();
+    if agent.started_at.get() < PAUSE && has_users_settings {
         let message = super::settings::with_original_names(run, agent, last_words.trim_start_matches("==> "));
         run.recorder.refuse(format!("{name} does not start with this configuration: {message}"));
     }

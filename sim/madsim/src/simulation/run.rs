@@ -52,7 +52,7 @@ pub(super) struct Run {
 impl Run {
     /// Creates the hosts, and writes the agents' files.
     pub(super) fn new(mut plan: Plan, configs: UserConfigs, recorder: Rc<Recorder>) -> Self {
-        settings::adopt_features(&mut plan.driver, &configs);
+        settings::adopt_features(&mut plan, &configs);
         let [application, operator, clients, abusers] =
             ["application", "operator", "clients", "abusers"].map(|name| Host::add(name, Hardware::default()));
         assert_eq!(application.ip(), *APPLICATION.ip(), "the application should have its address");

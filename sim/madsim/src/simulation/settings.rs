@@ -8,10 +8,10 @@ use super::agent::Agent;
 use super::certificates::Authority;
 use super::run::Run;
 use crate::layout::{self, CLIENT_TOKEN, HTTPS_PORT, MANAGEMENT_TOKEN};
-use crate::plan::Driver;
+use crate::plan::{Driver, Plan};
 use crate::user_config::{ConfigFile, HOST_DIRECTORY, UserConfigs};
 
-/// The simulation's own file, whose name sorts last.
+/// The simulation's own file, whose name sorts after those of the user's files.
 const OWN_FILE: &str = "simulation.json";
 
 /// The `advertise_reconnect_timeout` of client agents without a user's configuration.
@@ -20,14 +20,16 @@ pub(super) const RECONNECT_TIMEOUT: &str = "1h0m0s";
 /// An address at which no name server answers.
 const RECURSOR: &str = "10.0.0.250";
 
-/// Lets a user's configuration decide which security features the cluster has.
-pub(super) fn adopt_features(driver: &mut Driver, configs: &UserConfigs) {
+/// Lets a user's configuration and the plan's settings decide which security features the cluster has.
+pub(super) fn adopt_features(plan: &mut Plan, configs: &UserConfigs) {
+    let driver = &mut plan.driver;
     if !configs.is_empty() {
         driver.acl = configs.features.acl;
         driver.gossip_key = configs.features.gossip_key;
         driver.tls = configs.features.tls;
         driver.https = configs.features.https;
     }
+    driver.acl = plan.settings.has_acl().unwrap_or(driver.acl);
 }
 
 /// Returns the user's files for an agent.
@@ -42,7 +44,8 @@ fn copy_of(number: usize, file: &ConfigFile) -> String {
 
 /// Replaces the paths of copies in an agent's message with the names of the user's files.
 pub(super) fn with_original_names(run: &Run, agent: &Agent, message: &str) -> String {
-    user_files(run, agent).iter().enumerate().fold(message.to_owned(), |message, (number, file)| {
+    let message = message.replace(&format!("{}/{}", agent.name, layout::SETTINGS_FILE), "settings");
+    user_files(run, agent).iter().enumerate().fold(message, |message, (number, file)| {
         message.replace(&format!("{}/{}", agent.name, copy_of(number, file)), &file.name)
     })
 }
@@ -60,6 +63,11 @@ pub(super) fn install(run: &Run, agent: &Agent, authority: &Authority) -> io::Re
     for (number, file) in user_files(run, agent).iter().enumerate() {
         let text = file.json.replace(HOST_DIRECTORY, &agent.name);
         fs::write(root.join(copy_of(number, file)), text)?;
+    }
+    if !run.plan.settings.is_empty() {
+        let mut settings = json!({});
+        run.plan.settings.objects().for_each(|object| merge(&mut settings, object));
+        fs::write(root.join(layout::SETTINGS_FILE), settings.to_string())?;
     }
     write_own_file(run, agent)
 }

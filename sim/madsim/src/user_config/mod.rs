@@ -3,6 +3,7 @@
 //! The files keep their structure, so the agent's own parser judges them. Only this module reads the originals. It
 //! replaces their secrets, paths and addresses, so none of those can reach a run or its report.
 
+mod overrides;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +13,12 @@ use std::path::{Path, PathBuf};
 
 use lictor_core::hcl::{self, Tree};
 use lictor_core::text_file;
+pub(crate) use overrides::Overrides;
 use rules::Action;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+
+use crate::layout;
 
 /// The placeholder for a host's directory, in the texts of a [`ConfigFile`].
 pub(crate) const HOST_DIRECTORY: &str = "@host-directory@";
@@ -74,6 +78,7 @@ impl UserConfigs {
                     files.push(ConfigFile { name, json: to_json(&tree) });
                 }
             }
+            files.extend(rewriter.stand_in_for_enrollment());
             rewriter.add_features(&mut configs.features);
             for (change, names) in rewriter.changes {
                 lines.push(format!("{option}: {change}: {}", Vec::from_iter(names).join(", ")));
@@ -93,6 +98,30 @@ impl UserConfigs {
     pub(crate) const fn is_empty(&self) -> bool {
         self.servers.is_empty() && self.client_agents.is_empty()
     }
+}
+
+/// Returns the paths for the servers and those for the client agents, if `paths` must configure both.
+///
+/// Both get all paths, unless some files set `server` to true and others to false. Such a file then goes only to its role.
+pub(crate) fn divide_by_role(paths: &[PathBuf]) -> Result<(Vec<PathBuf>, Vec<PathBuf>), String> {
+    let mut files = Vec::new();
+    for path in paths {
+        for file in list_files(path)? {
+            let mut rewriter = Rewriter::default();
+            rewriter.remember(&read(&file)?, "");
+            files.push((file, rewriter.values.get("server").map(is_on)));
+        }
+    }
+
+    let has_role = |is_server| files.iter().any(|(_, role)| *role == Some(is_server));
+    if !has_role(true) || !has_role(false) {
+        return Ok((paths.to_vec(), paths.to_vec()));
+    }
+    let files_for = |is_server: bool| {
+        let own = files.iter().filter(|(_, role)| role.is_none_or(|role| role == is_server));
+        own.map(|(file, _)| file.clone()).collect()
+    };
+    Ok((files_for(true), files_for(false)))
 }
 
 /// Returns `path`, or the configuration files in that directory, in the order in which the agent reads them.
@@ -187,22 +216,54 @@ impl Rewriter {
         }
     }
 
+    fn is_enrolled(&self) -> bool {
+        self.values.get("enrollment.enabled").is_some_and(is_on)
+    }
+
+    /// Returns a file with the protection that enrollment implies, if the files enable it. A simulated agent has no
+    /// identity in its data directory.
+    fn stand_in_for_enrollment(&self) -> Option<ConfigFile> {
+        if !self.is_enrolled() {
+            return None;
+        }
+        let path = |path: &str| format!("{HOST_DIRECTORY}/{path}");
+        let certificates = json!({
+            "ca_file": path(layout::CA_FILE),
+            "cert_file": path(layout::CERT_FILE),
+            "key_file": path(layout::KEY_FILE),
+        });
+        let verification = json!({ "verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true });
+        let mut settings = json!({
+            "encrypt": layout::GOSSIP_KEY,
+            "tls": { "defaults": certificates, "internal_rpc": verification },
+        });
+        if !["acl.default_policy", "acl_default_policy"].iter().any(|name| self.values.contains_key(*name)) {
+            settings["acl"] = json!({ "default_policy": "deny" });
+        }
+        Some(ConfigFile { name: "enrollment".to_owned(), json: settings.to_string() })
+    }
+
     fn add_features(&self, features: &mut Features) {
-        let is_on = |value: &Tree| match value {
-            Tree::Bool(value) => *value,
-            Tree::Number(number) => number.as_i64().is_some_and(|number| number > 0),
-            Tree::Text(text) => !["", "false", "0", "-1"].contains(&text.as_str()),
-            _ => false,
-        };
         let has =
             |matches: &dyn Fn(&str) -> bool| self.values.iter().any(|(name, value)| matches(name) && is_on(value));
-        features.acl |= has(&|name| ["acl.enabled", "acl_datacenter"].contains(&name));
-        features.gossip_key |= has(&|name| name == "encrypt");
+        features.acl |= self.is_enrolled() || has(&|name| ["acl.enabled", "acl_datacenter"].contains(&name));
+        features.gossip_key |= self.is_enrolled() || has(&|name| name == "encrypt");
         features.https |= has(&|name| name == "ports.https");
+        features.tls |= self.is_enrolled();
         features.tls |= has(&|name| {
             let verifies = ["verify_incoming", "verify_incoming_rpc", "verify_outgoing", "verify_server_hostname"];
             !name.starts_with("tls.https.") && verifies.iter().any(|key| name.ends_with(key))
         });
+    }
+}
+
+/// Returns whether a value enables its feature.
+fn is_on(value: &Tree) -> bool {
+    match value {
+        Tree::Bool(value) => *value,
+        Tree::Number(number) => number.as_i64().is_some_and(|number| number > 0),
+        Tree::Text(text) => !["", "false", "0", "-1"].contains(&text.as_str()),
+        _ => false,
     }
 }
 

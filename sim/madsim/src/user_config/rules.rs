@@ -8,6 +8,7 @@ use crate::layout::{self, APPLICATION};
 const SUPPLIED: &str = "replaced by the simulation's names, addresses and joins";
 const SECRET: &str = "replaced by the simulation's secrets";
 const CERTIFICATE: &str = "replaced by the simulation's certificates";
+const ENROLLED: &str = "replaced by mutual TLS, encrypted gossip and ACLs with the simulation's credentials";
 const REDIRECTED: &str = "redirected into the run's directory";
 const RETARGETED: &str = "redirected to a simulated application";
 const NO_PROCESSES: &str = "left out, because child processes are not simulated";
@@ -114,6 +115,7 @@ fn setting_action(name: &str, key: &str, value: &Tree) -> Action {
         ("watch" | "watches" | "exec.commands", _) => Action::Remove(NO_PROCESSES),
         ("http_api_response_headers" | "http_config.response_headers", _) => Action::Remove(MAY_BE_SECRET),
 
+        ("enrollment.enabled", _) => Action::Remove(ENROLLED),
         ("encrypt", _) => replace(value, SECRET, layout::GOSSIP_KEY.to_owned()),
         ("acl.tokens", _) => Action::Remove(SECRET),
         _ if key.ends_with("token") => Action::Remove(SECRET),
