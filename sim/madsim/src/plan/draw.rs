@@ -5,10 +5,24 @@ use std::time::Duration;
 use lictor_sim::fault::Target;
 use lictor_sim::fault::network::Cut;
 
-use super::file::DEFAULT_RECOVERY;
+use super::file::{DEFAULT_RECOVERY, MAX_CLIENTS};
 use super::{Driver, Fault, Kind, Plan, Scenario, Workload};
 use crate::random::Random;
 use crate::user_config::Overrides;
+
+/// A fault that a dense plan repeats.
+struct Repeated {
+    kind: Kind,
+    longest_ms: usize,
+}
+
+impl Repeated {
+    fn draw_fault(&self, at: Duration, random: &mut Random) -> Fault {
+        let length =
+            if matches!(self.kind, Kind::Reload(_)) { Duration::ZERO } else { random.millis(10..=self.longest_ms) };
+        Fault { at, length, kind: self.kind.clone() }
+    }
+}
 
 impl Plan {
     /// Draws a plan. Without `client_agents`, the seed decides their number too.
@@ -32,11 +46,43 @@ impl Plan {
             faults: Vec::new(),
         };
         plan.driver.acl |= scenario.has_acl;
-        plan.draw_faults(&mut Random::new(seed, "faults"));
+        let faults = &mut Random::new(seed, "faults");
+        if random.one_in(2) {
+            plan.make_dense(faults);
+        } else {
+            plan.draw_faults(faults);
+        }
         plan
     }
 
-    /// Half of the plans get only routine operations, under which every request must succeed.
+    /// Turns the plan into a short one that repeats one or two faults under many clients. Such a plan hits the brief
+    /// moments in which an agent starts, stops or recovers. The second fault always begins inside the first.
+    fn make_dense(&mut self, random: &mut Random) {
+        self.duration = Duration::from_secs(random.within(4..=12) as u64);
+        self.clients = random.within(4..=MAX_CLIENTS);
+        // One round of these workloads takes longer than the whole plan.
+        self.workloads.retain(|it| ![Workload::SlowReaders, Workload::Leaks, Workload::Hoarders].contains(it));
+
+        let outer = self.draw_repeated(random);
+        let inner = (!random.one_in(3)).then(|| self.draw_repeated(random));
+        let longest_gap = random.pick(&[100, 500, 2_000]);
+        let mut at = random.millis(0..=500);
+        while at < self.duration {
+            let first = outer.draw_fault(at, random);
+            let offset = random.millis(0..=first.length.as_millis() as usize);
+            let second = inner.as_ref().map(|inner| inner.draw_fault(at + offset, random));
+            at += first.length + random.millis(20..=longest_gap);
+            self.faults.push(first);
+            self.faults.extend(second.filter(|second| second.at < self.duration));
+        }
+    }
+
+    fn draw_repeated(&self, random: &mut Random) -> Repeated {
+        let kind = if random.one_in(3) { self.draw_routine(random).0 } else { self.draw_disturbance(random) };
+        Repeated { kind, longest_ms: random.pick(&[100, 600, 2_500]) }
+    }
+
+    /// Half of the long plans get only routine operations, under which every request must succeed.
     fn draw_faults(&mut self, random: &mut Random) {
         let is_routine = random.one_in(2);
         let longest_gap = random.pick(&[4_000, 10_000, 20_000]);
@@ -117,6 +163,7 @@ fn draw_driver(random: &mut Random) -> Driver {
         window_kib: random.pick(&[16, 64, 256]),
         sync_us: random.pick(&[500, 2_000, 10_000]),
         stall_ppm: random.pick(&[0, 20_000, 100_000]),
+        give_up_ppm: random.pick(&[0, 10_000, 50_000]),
     }
 }
 
@@ -132,5 +179,20 @@ mod tests {
         let faults: BTreeSet<&str> = plans.iter().flat_map(|plan| &plan.faults).map(|fault| fault.kind.key()).collect();
         let workloads: BTreeSet<&Workload> = plans.iter().flat_map(|plan| &plan.workloads).collect();
         assert_eq!((faults.len(), workloads.len()), (14, Workload::ALL.len()), "{faults:?} {workloads:?}");
+    }
+
+    #[test]
+    fn some_plans_are_short_and_repeat_overlapping_faults() {
+        let plans = (0..100).map(|seed| Plan::draw(seed, Scenario::MIXED, None));
+        let short: Vec<Plan> = plans.filter(|plan| plan.duration <= Duration::from_secs(12)).collect();
+        assert!((30..=70).contains(&short.len()), "{} of 100 plans are short", short.len());
+        for plan in &short {
+            let kinds: BTreeSet<&str> = plan.faults.iter().map(|fault| fault.kind.key()).collect();
+            assert!((1..=2).contains(&kinds.len()), "{}", plan.to_text());
+        }
+        let overlaps = |plan: &&Plan| {
+            plan.faults.array_windows().filter(|[first, second]| second.at < first.at + first.length).count() >= 3
+        };
+        assert!(short.iter().filter(overlaps).count() >= short.len() / 3);
     }
 }

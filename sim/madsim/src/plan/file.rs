@@ -21,7 +21,7 @@ const SHARED_FIELDS: [&str; 9] =
 const OWN_FIELDS: [&str; 6] = ["comment", "scenario", "workloads", "driver", "settings", "faults"];
 
 /// The maximum number of key clients. More would use up the connections of an agent with few open files.
-const MAX_CLIENTS: usize = 8;
+pub(super) const MAX_CLIENTS: usize = 8;
 
 /// How long the fault phase continues after the last fault, if the plan sets no duration.
 const MARGIN: Duration = Duration::from_secs(2);
@@ -142,13 +142,14 @@ fn read_settings(node: &Node<'_>) -> Result<Overrides, String> {
 }
 
 fn read_driver(node: &Node<'_>) -> Result<Driver, String> {
-    const RANGES: [(&str, i128, i128); 6] = [
+    const RANGES: [(&str, i128, i128); 7] = [
         ("open_files", 384, 1 << 20),
         ("memory_mib", 128, 1 << 20),
         ("latency_us", 1, 10_000),
         ("window_kib", 16, 4_096),
         ("sync_us", 1, 50_000),
         ("stall_ppm", 0, 200_000),
+        ("give_up_ppm", 0, 200_000),
     ];
     node.fields()?;
     for (key, low, high) in RANGES {

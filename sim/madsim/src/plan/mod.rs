@@ -60,6 +60,8 @@ pub(crate) struct Driver {
     pub(crate) sync_us: u64,
     /// The probability that a task or thread waits for a processor, in parts per million.
     pub(crate) stall_ppm: u32,
+    /// The probability that a client gives up in the middle of an exchange, in parts per million.
+    pub(crate) give_up_ppm: u32,
 }
 
 impl Default for Driver {
@@ -76,6 +78,7 @@ impl Default for Driver {
             window_kib: 128,
             sync_us: 1_000,
             stall_ppm: 0,
+            give_up_ppm: 0,
         }
     }
 }

@@ -10,6 +10,7 @@ use std::{fmt, io};
 use lictor_machine::time::{elapsed, sleep, timeout};
 
 use super::agent::Agent;
+use super::give_up::GiveUp;
 use super::http::{Connection, Request, Response};
 use super::run::Run;
 
@@ -78,6 +79,9 @@ impl Client {
     pub(super) async fn call(&mut self, agent: usize, request: &Request) -> Result<Response, Failure> {
         let run = Rc::clone(&self.run);
         let agent = &run.agents[agent];
+        if let Some(give_up) = GiveUp::draw(&run, request) {
+            return self.give_up(agent, request, give_up).await;
+        }
         if request.is_write {
             run.recorder.begin_write();
         }
@@ -125,13 +129,34 @@ impl Client {
         self.attempt(agent, request, limit).await.1
     }
 
+    /// Begins an exchange that the client abandons, and that does not count.
+    pub(super) async fn give_up(&mut self, agent: &Agent, request: &Request, at: GiveUp) -> Result<Response, Failure> {
+        let result = match at {
+            GiveUp::After(patience) => self.probe(agent, request, patience).await,
+            GiveUp::Midway(cut) => {
+                let idle = self.take_idle(agent);
+                cut.send(&self.run, agent, idle, request).await;
+                Err(Failure::NotSent(io::Error::other("the client has sent only a part of the request")))
+            }
+        };
+        if let Err(failure) = &result {
+            self.run.recorder.count("requests given up");
+            self.run.recorder.note(&agent.name, format_args!("a client gives up {request}: {failure}"));
+        }
+        result
+    }
+
+    fn take_idle(&mut self, agent: &Agent) -> Option<Connection> {
+        self.idle.remove(&agent.number).and_then(|mut idle| idle.is_open().then_some(idle))
+    }
+
     async fn attempt(
         &mut self,
         agent: &Agent,
         request: &Request,
         limit: Duration,
     ) -> (Attempt, Result<Response, Failure>) {
-        let idle = self.idle.remove(&agent.number).and_then(|mut idle| idle.is_open().then_some(idle));
+        let idle = self.take_idle(agent);
         let reused = idle.as_ref().and_then(|idle| Some((idle.opened_at, idle.received_at?)));
         let attempt = Attempt { start: elapsed(), reused };
         let exchange = async {

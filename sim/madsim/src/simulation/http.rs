@@ -70,6 +70,12 @@ impl Request {
         Self { is_write: false, ..self }
     }
 
+    /// Returns whether the rules allow the request to take effect at any later time. A late restore or deregistration
+    /// would be a disturbance that the run does not know of.
+    pub(super) fn may_outlive_client(&self) -> bool {
+        self.is_write || self.method == "GET"
+    }
+
     pub(super) fn large(self) -> Self {
         Self { is_large: true, ..self }
     }
@@ -174,13 +180,19 @@ impl Connection {
         self.stream.flush().await
     }
 
-    pub(super) async fn send(&mut self, request: &Request) -> io::Result<()> {
+    /// Returns the head and the body of a request.
+    pub(super) fn encode<'a>(&self, request: &'a Request) -> (String, &'a [u8]) {
         let Request { token, body, .. } = request;
         let host = self.host;
         let length = body.len();
         let head = format!(
             "{request} HTTP/1.1\r\nHost: {host}\r\nX-Consul-Token: {token}\r\nContent-Length: {length}\r\n\r\n"
         );
+        (head, body)
+    }
+
+    pub(super) async fn send(&mut self, request: &Request) -> io::Result<()> {
+        let (head, body) = self.encode(request);
         self.send_bytes(&[head.as_bytes(), body].concat()).await
     }
 

@@ -11,6 +11,7 @@
 //! | `faults.rs`, `lifecycle.rs`, `calm.rs` | faults, their restarts, and the periods without any |
 //! | `files.rs` | the faults that delete files, and the rules about files |
 //! | `http.rs`, `client.rs` | HTTP connections, and the rule that requests succeed in calm periods |
+//! | `give_up.rs` | clients that close their connections in the middle of an exchange |
 //! | `workloads/` | the clients and their rules |
 
 mod agent;
@@ -19,6 +20,7 @@ mod certificates;
 mod client;
 mod faults;
 mod files;
+mod give_up;
 mod http;
 mod lifecycle;
 mod operator;
@@ -85,5 +87,7 @@ async fn conduct(run: Rc<Run>) {
     let have_finished = timeout(FINISH_TIMEOUT, clients).await.is_ok();
     run.require("recovery/clients-finish", have_finished, || "a client's last request has not succeeded".to_owned());
     workloads::check_end(&run).await;
+    // A panic would have ended the run.
+    run.recorder.count("checked agent/no-panic");
     run.recorder.pass()
 }

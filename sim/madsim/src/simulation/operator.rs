@@ -140,11 +140,14 @@ pub(super) async fn supervise(run: Rc<Run>) {
         sleep(Duration::from_millis(100)).await;
         for agent in &run.agents {
             let open = agent.host.connections(run.port());
-            if open > most_connections {
-                let text = format!("{} has {open} HTTP connections, but its limit is {most_connections}", agent.name);
-                run.recorder.fail("limits/connections", text);
+            run.require("limits/connections", open <= most_connections, || {
+                format!("{} has {open} HTTP connections, but its limit is {most_connections}", agent.name)
+            });
+            if agent.outages.is_active() {
+                continue;
             }
-            if !agent.host.is_running() && !agent.outages.is_active() {
+            run.recorder.count("checked agent/keeps-running");
+            if !agent.host.is_running() {
                 handle_exit(&run, agent);
             }
         }

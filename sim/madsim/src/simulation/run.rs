@@ -17,6 +17,7 @@ use super::settings;
 use super::workloads::Keys;
 use crate::layout::{APPLICATION, HTTP_PORT, HTTPS_PORT};
 use crate::plan::Plan;
+use crate::random::Random;
 use crate::user_config::UserConfigs;
 
 /// The hosts that run no agent. No fault hits them, except for the loss of packets.
@@ -40,6 +41,8 @@ pub(super) struct Run {
     pub(super) connector: Option<TlsConnector>,
     pub(super) calm: Calm,
     pub(super) keys: RefCell<Keys>,
+    /// The source of the decisions of clients to give up.
+    pub(super) give_ups: RefCell<Random>,
     /// The restores of snapshots. One whose outcome is unknown never ends.
     pub(super) restores: Spells,
     /// The services whose application fails its checks.
@@ -60,6 +63,7 @@ impl Run {
         let authority = Authority::new();
         let run = Self {
             agents: (0..plan.agents()).map(|number| Agent::create(number, &plan)).collect(),
+            give_ups: RefCell::new(Random::new(plan.seed, "give up")),
             connector: plan.driver.https.then(|| authority.connector()),
             plan,
             configs,

@@ -118,25 +118,33 @@ fn draw_requests(run: &Run, random: &mut Random) -> Vec<Request> {
     }
 }
 
+/// Tries random paces until the run is over.
 pub(super) async fn download(run: Rc<Run>, mut random: Random) {
+    let mut has_verdict = false;
     loop {
         rest(&run, random.millis(500..=4_000)).await;
         run.calm.settled().await;
-        if run.is_over() {
+        // Faults interrupt most trials, so a run without a verdict gets one more trial after its end.
+        let is_last = run.is_over();
+        if is_last && has_verdict {
             return;
         }
         let agent = &run.agents[any_agent(&run, &mut random)];
         let requests = draw_requests(&run, &mut random);
-        try_pace(&run, agent, &requests, random.pick(&PACES)).await;
+        has_verdict |= try_pace(&run, agent, &requests, random.pick(&PACES)).await;
+        if is_last {
+            return;
+        }
     }
 }
 
-/// Reads at `pace` during the trial, and then the rest at full speed. Gives up if a fault interferes.
-async fn try_pace(run: &Run, agent: &Agent, requests: &[Request], pace: Pace) {
+/// Reads at `pace` during the trial, and then the rest at full speed. Returns whether a rule was checked, which a fault or
+/// a refusal prevents.
+async fn try_pace(run: &Run, agent: &Agent, requests: &[Request], pace: Pace) -> bool {
     let start = elapsed();
     let is_undisturbed = || run.calm.has_lasted_since(start) && !agent.restarts.has_held_since(start);
     // A hoarder has this client's address, and may have taken all of its connections.
-    let Ok(Ok(mut download)) = timeout(TIMEOUT, Download::start(run, agent, requests)).await else { return };
+    let Ok(Ok(mut download)) = timeout(TIMEOUT, Download::start(run, agent, requests)).await else { return false };
 
     let end = elapsed() + TRIAL;
     let mut next_read = elapsed();
@@ -154,7 +162,8 @@ async fn try_pace(run: &Run, agent: &Agent, requests: &[Request], pace: Pace) {
         result = download.read(usize::MAX).await;
     }
     if download.is_refused || !is_undisturbed() {
-        return run.recorder.count("downloads that were refused or disturbed");
+        run.recorder.count("downloads that were refused or disturbed");
+        return false;
     }
 
     let name = &agent.name;
@@ -172,4 +181,5 @@ async fn try_pace(run: &Run, agent: &Agent, requests: &[Request], pace: Pace) {
             format!("{name} has kept sending {subject}, although the client {pace}")
         }),
     }
+    true
 }

@@ -73,9 +73,13 @@ impl KeyClient {
         let id = run.keys.borrow_mut().history.begin(now(), self.number, agent, operation);
         let result = self.client.call(agent, &request).await;
         let outcome = match &result {
-            Ok(response) => Outcome::Answer(answer(response).unwrap_or_else(|| {
-                run.recorder.fail("http/well-formed", format!("the response to `{request}` is malformed: {response}"))
-            })),
+            Ok(response) => {
+                let answer = answer(response);
+                run.require("http/well-formed", answer.is_some(), || {
+                    format!("the response to `{request}` is malformed: {response}")
+                });
+                Outcome::Answer(answer.expect("a malformed response should end the run"))
+            }
             Err(failure) if failure.is_refusal() => Outcome::Refused(api::Error::BadQuery(failure.to_string())),
             Err(_) => Outcome::Unknown("no definite answer"),
         };

@@ -16,6 +16,7 @@ use super::keys::now;
 use super::{any_agent, rest};
 use crate::random::Random;
 use crate::simulation::client::{Client, Failure};
+use crate::simulation::give_up::GiveUp;
 use crate::simulation::http::Request;
 use crate::simulation::run::Run;
 
@@ -29,8 +30,11 @@ pub(super) async fn back_up(run: Rc<Run>, mut random: Random) {
             return;
         }
         let agent = any_agent(&run, &mut random);
-        let start = elapsed();
         let request = Request::get(ROUTE).by_operator().large();
+        if let Some(give_up) = GiveUp::draw(&run, &request) {
+            let _ = client.give_up(&run.agents[agent], &request, give_up).await;
+        }
+        let start = elapsed();
         // A restart cuts a download off, like any stream.
         let saved = client.probe(&run.agents[agent], &request, Duration::from_secs(30)).await;
         if run.calm.has_lasted_since(start)

@@ -17,6 +17,7 @@ use super::keys::SHARED;
 use super::{Task, any_agent};
 use crate::random::Random;
 use crate::simulation::client::Client;
+use crate::simulation::give_up;
 use crate::simulation::http::{Connection, Request};
 use crate::simulation::run::Run;
 
@@ -48,6 +49,13 @@ struct Version {
     modify_index: u64,
 }
 
+/// The reason why a client closes its stream.
+enum End {
+    /// The run is over, and the mirror equals the store.
+    Converged,
+    GivenUp,
+}
+
 /// A client's copy of the shared keys.
 struct Mirror {
     client: Client,
@@ -73,7 +81,15 @@ async fn mirror(client: Client, home: usize, mut random: Random) {
     loop {
         let agent = &run.agents[if random.one_in(4) { any_agent(&run, &mut random) } else { home }];
         let asked_at = elapsed();
-        let Err(error) = mirror.follow(agent.number).await else { return };
+        let error = match mirror.follow(agent.number).await {
+            Ok(End::Converged) => return,
+            Ok(End::GivenUp) => {
+                mirror.open_at = None;
+                run.recorder.count("change streams given up");
+                continue;
+            }
+            Err(error) => error,
+        };
         let has_opened = mirror.open_at.is_some();
         let start = mirror.open_at.take().unwrap_or(asked_at);
         run.recorder.note(&agent.name, format_args!("a change stream has ended: {error}"));
@@ -88,8 +104,8 @@ async fn mirror(client: Client, home: usize, mut random: Random) {
 }
 
 impl Mirror {
-    /// Applies a stream's events, until the run is over and the mirror equals the store.
-    async fn follow(&mut self, agent: usize) -> io::Result<()> {
+    /// Applies a stream's events, until the client closes the stream.
+    async fn follow(&mut self, agent: usize) -> io::Result<End> {
         let mut previous_at = elapsed();
         let run = Rc::clone(&self.client.run);
         let resumption = self.cursor.as_ref().map_or_default(|cursor| format!("&cursor={cursor}"));
@@ -113,6 +129,12 @@ impl Mirror {
             let part = part.ok_or_else(|| io::Error::other("the agent has ended the response"))?;
             if elapsed() - previous_at >= GAP {
                 self.open_at = Some(previous_at);
+                if run.calm.has_lasted_since(previous_at) {
+                    run.recorder.count("checked stream/stays-open");
+                }
+            }
+            if give_up::is_due(&run) {
+                return Ok(End::GivenUp);
             }
             previous_at = elapsed();
             let has_line_end = part.contains(&b'\n');
@@ -121,7 +143,7 @@ impl Mirror {
                 let event: Event = serde_json::from_slice(&text.split_to(end + 1))?;
                 match event.r#type.as_str() {
                     "error" => return Err(io::Error::other(event.error)),
-                    "heartbeat" if run.is_over() && self.equals_store(agent).await => return Ok(()),
+                    "heartbeat" if run.is_over() && self.equals_store(agent).await => return Ok(End::Converged),
                     _ => self.collect(event, &mut parts),
                 }
             }
