@@ -64,6 +64,38 @@ while True:
 }
 
 #[test]
+fn single_errors_expose_a_failed_read_that_is_taken_for_a_missing_key() {
+    if !has_py_consul() {
+        return;
+    }
+    let script = "import sys, time, consul
+kv = consul.Consul().kv
+kv.put('counter', '100')
+while True:
+    time.sleep(0.3)
+    try:
+        entry = kv.get('counter')[1]
+    except consul.ConsulException:
+        if sys.argv[1] == 'skips':
+            continue
+        entry = None
+    try:
+        kv.put('counter', str(int(entry['Value']) + 1 if entry else 0))
+    except consul.ConsulException:
+        pass";
+    let run = |reaction| {
+        let options = ["--copies=1", "--never-decreases=counter", "--no-shrink", "--"];
+        let program = ["python3", "-c", script, reaction];
+        // The faulty run ends at its violation, however slow the machine is.
+        let length = if reaction == "skips" { "2s" } else { "10m" };
+        start_plan(&format!(r#"{{ "single-errors": "all", "for": "{length}" }}"#), &[&options[..], &program].concat())
+    };
+    let [faulty, correct] = [run("resets"), run("skips")];
+    faulty.finish().expect(1, "FAILED never-decreases: ");
+    correct.finish().expect(0, "Faults: single-errors 1");
+}
+
+#[test]
 fn workers_on_npm_consul() {
     if has_library("npm-consul", "node", ["-e", "require('consul')"]) {
         check_worker("node", "tests/programs/subjects/worker.js", "index-zero");

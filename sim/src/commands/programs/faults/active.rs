@@ -11,6 +11,7 @@ use http::StatusCode;
 use lictor_core::id::SessionId;
 
 use super::plan::{Action, DEFAULT_DELAY, Fault, duration_text};
+use super::single_errors::SingleErrors;
 use crate::programs::exchange::{Kind, Request};
 use crate::programs::judge::{Ending, Facts};
 use crate::programs::text::copy_name;
@@ -21,6 +22,7 @@ const ALTERATION_TIME: Duration = Duration::from_secs(3);
 const HOST_TIME: Duration = Duration::from_secs(6);
 const RESTART_TIME: Duration = Duration::from_secs(3);
 const LATENCY_TIME: Duration = Duration::from_secs(10);
+const SINGLE_ERRORS_TIME: Duration = Duration::from_secs(6);
 const OUTAGE_TIME: Duration = Duration::from_secs(60);
 
 /// The longest extension of a fault while a busy loop is suspected. On a busy machine, the evidence takes longer.
@@ -162,6 +164,8 @@ pub(super) struct Active {
     altered: BTreeSet<(usize, u64)>,
     /// The copies of the program that have sent a write. This fault must not serve stale reads to them.
     writers: BTreeSet<usize>,
+    /// The requests that `single-errors` has failed, for each copy.
+    single_errors: BTreeMap<usize, SingleErrors>,
     /// The time at which the injected fault was lifted. The fault still counts as active after this time, until the
     /// cluster has recovered.
     healed_at: Option<Duration>,
@@ -217,6 +221,7 @@ impl Active {
             hits: BTreeMap::new(),
             altered: BTreeSet::new(),
             writers: BTreeSet::new(),
+            single_errors: BTreeMap::new(),
             healed_at: None,
             delay: fault.delay.unwrap_or(DEFAULT_DELAY),
             delays_until: Duration::ZERO,
@@ -272,6 +277,7 @@ impl Active {
             Action::SpuriousWake => format!("the watches of {who} wake without a change"),
             Action::StaleRead => format!("{who} gets stale reads"),
             Action::ElectionErrors => format!("{who} gets status 500, as during an election"),
+            Action::SingleErrors => format!("single requests of {who} get status 500"),
             Action::RateLimit => format!("{who} gets status 429"),
             Action::IndexAdvance => format!("the index advances for the watches of {who}"),
             Action::AgentRestart => format!("the agent of {who} stops, and loses its registrations"),
@@ -358,6 +364,7 @@ impl Active {
             | Action::Outage
             | Action::Reset
             | Action::ElectionErrors
+            | Action::SingleErrors
             | Action::RateLimit
             | Action::Latency => Some(format!("{who} gets normal responses again")),
             _ => None,
@@ -415,6 +422,9 @@ impl Active {
         if !request.kind.is_read() && request.kind != Kind::Renew || is_reply && request.kind == Kind::Watch {
             self.writers.insert(request.copy);
         }
+        if let Some(errors) = self.single_errors.get_mut(&request.copy).filter(|_| !is_reply) {
+            errors.handle_request(request.resource);
+        }
     }
 
     /// Decides how the fault affects a request. `age` is how long the request has been open. If `is_sent` is true, the
@@ -437,8 +447,11 @@ impl Active {
             Action::Reset => Treatment::Disconnect,
             Action::Hang => Treatment::Silence,
             Action::Outage => fail("No known Consul servers"),
-            Action::ElectionErrors if request.allows_stale => fail("rpc error making call: EOF"),
-            Action::ElectionErrors => fail("No cluster leader"),
+            Action::SingleErrors if !self.single_errors.entry(copy).or_default().fail(request.resource, facts.now) => {
+                return Treatment::Proceed;
+            }
+            Action::ElectionErrors | Action::SingleErrors if request.allows_stale => fail("rpc error making call: EOF"),
+            Action::ElectionErrors | Action::SingleErrors => fail("No cluster leader"),
             // Only new requests are rate limited.
             Action::RateLimit if is_sent => return Treatment::Alter(Alteration::Early),
             Action::RateLimit => Treatment::Fail(StatusCode::TOO_MANY_REQUESTS, "rate limit exceeded, try again later"),
@@ -471,6 +484,7 @@ fn default_length(action: Action, copy: Option<usize>, facts: &Facts) -> (Durati
         Action::IndexBackwards => EARLY_WAKE,
         Action::Kill | Action::Reset | Action::ElectionErrors | Action::RateLimit | Action::Hang => ERROR_TIME,
         Action::AgentRestart => RESTART_TIME,
+        Action::SingleErrors => SINGLE_ERRORS_TIME,
         Action::Outage => OUTAGE_TIME,
         Action::Latency => LATENCY_TIME,
         Action::IndexZero | Action::SpuriousWake | Action::StaleRead | Action::IndexAdvance => ALTERATION_TIME,

@@ -12,13 +12,13 @@ use crate::programs::exchange::Kind;
 const FIRST_ROWS: usize = 20;
 
 /// The table of all faults that can be generated. The faults that expose the most common bugs come first.
-const FAULTS: [(Action, Target, Option<Kind>); 25] = [
+const FAULTS: [(Action, Target, Option<Kind>); 26] = [
     (Action::Pause, Target::Holder, Some(Kind::Write)),
     (Action::ElectionErrors, Target::All, None),
     (Action::DropReply, Target::Any, Some(Kind::Acquire)),
     (Action::IndexBackwards, Target::All, None),
     (Action::Invalidate, Target::Holder, None),
-    (Action::Pause, Target::Any, Some(Kind::Acquire)),
+    (Action::SingleErrors, Target::All, None),
     (Action::IndexZero, Target::All, None),
     (Action::Kill, Target::Holder, None),
     (Action::CutOff, Target::Holder, None),
@@ -33,6 +33,7 @@ const FAULTS: [(Action, Target, Option<Kind>); 25] = [
     (Action::StaleRead, Target::All, None),
     (Action::Isolate, Target::Leader, None),
     (Action::Hang, Target::All, None),
+    (Action::Pause, Target::Any, Some(Kind::Acquire)),
     (Action::DropReply, Target::Any, Some(Kind::Write)),
     (Action::Pause, Target::Holder, Some(Kind::Read)),
     (Action::Invalidate, Target::Waiter, None),

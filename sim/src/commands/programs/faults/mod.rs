@@ -6,6 +6,7 @@ mod draw;
 mod injector;
 mod parse;
 mod plan;
+mod single_errors;
 #[cfg(test)]
 mod tests;
 

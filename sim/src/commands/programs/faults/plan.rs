@@ -51,6 +51,8 @@ pub(in crate::programs) enum Action {
     StaleRead,
     /// Answer with status 500, as during an election
     ElectionErrors,
+    /// Answer each distinct request once with status 500, and serve the requests in between
+    SingleErrors,
     /// Answer with status 429
     RateLimit,
     /// Advance the index of whatever the program watches
@@ -86,7 +88,9 @@ impl Action {
         match self {
             Self::Pause | Self::Kill | Self::Invalidate | Self::DropReply => None,
             Self::Stall | Self::Reset | Self::Hang | Self::Latency | Self::AgentRestart => Some(Route::Any),
-            Self::CutOff | Self::Crash | Self::Isolate | Self::RateLimit | Self::Outage => Some(Route::Server),
+            Self::CutOff | Self::Crash | Self::Isolate | Self::SingleErrors | Self::RateLimit | Self::Outage => {
+                Some(Route::Server)
+            }
             Self::ElectionErrors => Some(Route::Leader),
             Self::IndexBackwards | Self::IndexZero | Self::IndexAdvance | Self::SpuriousWake => Some(Route::Watch),
             Self::StaleRead => Some(Route::DefaultRead),

@@ -37,7 +37,7 @@ fn poll(fault: &str, request: &Request, interval: u64) -> (Vec<u64>, bool) {
 
 #[test]
 fn faults_wait_for_a_slow_poller() {
-    for fault in ["election-errors", "rate-limit", "reset", "stall", "hang", "outage"] {
+    for fault in ["election-errors", "single-errors", "rate-limit", "reset", "stall", "hang", "outage"] {
         assert_eq!(poll(&format!(r#"{{ "{fault}": "all" }}"#), &read(), 60), (vec![60], true), "{fault}");
     }
     assert!(poll(r#"{ "crash": "leader" }"#, &read(), 60).1);
@@ -52,7 +52,9 @@ fn planned_duration_is_kept() {
 #[test]
 fn fault_spares_other_routes_and_then_does_not_count() {
     let (local, stale) = (Request { is_local: true, ..read() }, Request { allows_stale: true, ..read() });
-    for (fault, request) in [("rate-limit", &local), ("outage", &local), ("election-errors", &stale)] {
+    for (fault, request) in
+        [("rate-limit", &local), ("outage", &local), ("single-errors", &local), ("election-errors", &stale)]
+    {
         assert_eq!(poll(&format!(r#"{{ "{fault}": "all" }}"#), request, 1), (vec![], false), "{fault}");
     }
 }
