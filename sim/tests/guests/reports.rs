@@ -175,11 +175,70 @@ fn report_of_a_panic_has_the_name_and_the_log_of_the_guest() {
 fn report_of_an_unwritten_key_has_the_last_errors() {
     let setup = |sim: &mut Sim| {
         sim.guests("app", 1, |_: Client| async { Err::<(), _>("bad config") });
+        sim.may_keep_failing("app");
         sim.never_decreases("counter");
     };
     let test = Test::servers(1).fault_phase(Duration::from_secs(2)).seeds(0..1);
     let text = test.try_run(setup).unwrap_err().violation.text;
     assert!(text.contains("last error of app-1 (seed 0): bad config"), "{text}");
+}
+
+#[test]
+fn guest_that_keeps_failing_fails_the_run_unless_it_may() {
+    for test in on_each_runtime(Test::servers(1).replay(plan_with(5, &[]))) {
+        let run = |exempt: &str| {
+            test.try_run(|sim| {
+                sim.guests("app", 2, |_: Client| async { Err::<(), _>("bad config") });
+                sim.may_keep_failing(exempt);
+            })
+        };
+        let violation = run("app-1").unwrap_err().violation;
+        assert_eq!(violation.rule, "guest/keeps-failing");
+        assert!(violation.text.starts_with("app-2 ") && violation.text.contains("bad config"), "{violation:?}");
+        run("app").unwrap();
+    }
+}
+
+#[test]
+fn guest_whose_request_always_gets_status_500_fails_the_run() {
+    let setup =
+        |sim: &mut Sim| {
+            sim.guests("app", 1, |client: Client| async move {
+                client.kv().put("key", "1").acquire("no-such-session").await
+            });
+        };
+    let failure = Test::servers(1).replay(plan_with(10, &[])).try_run(setup).unwrap_err();
+    assert_eq!(failure.violation.rule, "guest/keeps-failing", "{failure}");
+}
+
+#[test]
+fn errors_during_the_faults_and_two_afterwards_pass() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 1, |client: Client| async move {
+            if client.now() < Duration::from_millis(6_500) { Err("not yet") } else { Ok(()) }
+        });
+    };
+    Test::servers(1).replay(plan_with(5, &[])).try_run(setup).unwrap();
+}
+
+#[test]
+fn errors_of_a_recovering_cluster_do_not_count() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 3, |client: Client| async move {
+            client.with_timeout(Some(Duration::from_millis(100))).kv().put("key", "1").await?;
+            std::future::pending::<lictor_client::Result<()>>().await
+        });
+    };
+    let test = Test::servers(3).client_agents(1).fault_phase(Duration::from_secs(10));
+    test.seeds(0..sweep(2, 20)).try_run(setup).unwrap();
+}
+
+#[test]
+#[should_panic(expected = "no guest is named `wroker`")]
+fn exemption_of_an_unknown_guest_is_refused() {
+    let mut sim = Sim::default();
+    sim.guests("worker", 1, fenced_worker);
+    sim.may_keep_failing("wroker");
 }
 
 #[test]

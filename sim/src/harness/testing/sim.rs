@@ -62,6 +62,23 @@ impl Sim {
         }
     }
 
+    /// Allows a guest to keep returning errors after the faults have ended. Otherwise, its third such error fails the
+    /// run. `name` is that of one guest, such as `worker-1`, or that of all copies, such as `worker`.
+    ///
+    /// # Panics
+    /// Panics if no guest with this name has been added.
+    pub fn may_keep_failing(&mut self, name: &str) {
+        let is_named = |guest: &str| guest == name || guest.rsplit_once('-').is_some_and(|(base, _)| base == name);
+        assert!(
+            self.programs.iter().any(|program| is_named(&program.name)),
+            "no guest is named `{name}`: add the guest first, or use one of {:?}",
+            self.programs
+        );
+        for program in self.programs.iter_mut().filter(|program| is_named(&program.name)) {
+            program.may_keep_failing = true;
+        }
+    }
+
     /// Requires that `key` holds a decimal integer, and that no write decreases the value.
     pub fn never_decreases(&mut self, key: &str) {
         self.expect(key, Invariant::monotonic(key, false));

@@ -19,8 +19,9 @@ type Main = dyn Fn(Guest) -> Pin<Box<dyn Future<Output = Option<String>> + Send>
 
 /// The return type of a guest's main function: `()`, `Result<(), E>`, or `!`.
 ///
-/// If a guest returns an error, the simulator restarts it after one second, like a service manager. The error does not
-/// fail the test. A guest that returns successfully is not restarted.
+/// If a guest returns an error, the simulator restarts it after one second, like a service manager. The third error
+/// after the faults have ended fails the test, unless the guest [may keep failing](crate::Sim::may_keep_failing). A guest
+/// that returns successfully is not restarted.
 pub trait Exit {
     /// Returns the error message, or `None` on success.
     fn into_error(self) -> Option<String>;
@@ -100,6 +101,8 @@ pub(crate) struct Program {
     pub(super) copy: usize,
     /// Host of the guest's agent, or `None` to spread the guests over the agents.
     pub(super) host: Option<usize>,
+    /// Whether the guest may return any number of errors after the faults have ended.
+    pub(crate) may_keep_failing: bool,
     main: Arc<Main>,
 }
 
@@ -112,7 +115,7 @@ impl Program {
             let future = main(guest);
             Box::pin(async move { future.await.into_error() })
         });
-        Self { name, copy, host: None, main }
+        Self { name, copy, host: None, may_keep_failing: false, main }
     }
 
     /// Connects the guest to the agent on `host`.

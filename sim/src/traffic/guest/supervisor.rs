@@ -28,6 +28,9 @@ const LATENCY: Duration = Duration::from_millis(1);
 /// Delay before a guest that returned an error is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
+/// The number of errors after the end of the faults that fail a run. Fewer may be late effects of the faults.
+const FATAL_ERRORS: usize = 3;
+
 counts! {
     /// Counters for guest requests and faults.
     GuestCounts {
@@ -102,6 +105,10 @@ struct Member {
     drops_next_reply: bool,
     /// The last time at which the guest started or resumed.
     running_since: Instant,
+    /// The number of the process's requests that are open, or that ended without a response or with a server error.
+    unserved_requests: usize,
+    /// The number of errors since the end of the faults that a recovering cluster does not explain.
+    late_errors: usize,
 }
 
 /// The supervisor's components that are created when the run starts.
@@ -152,6 +159,8 @@ impl Supervisor {
             held_back: Vec::new(),
             drops_next_reply: false,
             running_since: Instant::ZERO,
+            unserved_requests: 0,
+            late_errors: 0,
         };
         Self {
             kind,
@@ -304,6 +313,7 @@ impl Supervisor {
         match message {
             Message::Request { id, guest, host, request } => {
                 self.counts.requests += 1;
+                self.guests[guest].unserved_requests += 1;
                 let gateway = &mut self.started.as_mut().expect("the run should have started").gateway;
                 if let Some(delivery) = gateway.send(world, &mut self.observer, (id, guest, host), *request) {
                     self.schedule(world, world.now() + LATENCY, Step::Deliver(delivery));
@@ -319,12 +329,35 @@ impl Supervisor {
                 if self.guests[guest].is_running && self.guests[guest].generation == generation {
                     let text = error.as_ref().map_or_else(|| "exits".to_owned(), |error| format!("fails: {error}"));
                     self.log_guest_event(world, guest, Topic::Process, &text);
-                    self.kill(world, guest, error.map(|_| RESTART_DELAY));
+                    self.kill(world, guest, error.as_ref().map(|_| RESTART_DELAY));
+                    if let Some(error) = error {
+                        self.judge_error(world, guest, &error);
+                    }
                 }
             }
             Message::Log { guest, text } => {
                 self.log_guest_event(world, guest, Topic::Process, &format!("logs: {text}"));
             }
+        }
+    }
+
+    /// Fails the run if a guest keeps returning errors although the faults have ended.
+    fn judge_error(&mut self, world: &mut World, guest: usize, error: &str) {
+        let host = self.agent_of(world, guest);
+        let member = &mut self.guests[guest];
+        let is_cluster_to_blame = member.unserved_requests > 0 && !world.is_connected_since(host, member.running_since);
+        if member.program.may_keep_failing || world.record.liveness_since.is_none() || is_cluster_to_blame {
+            return;
+        }
+        member.late_errors += 1;
+        if member.late_errors == FATAL_ERRORS {
+            let name = &member.program.name;
+            let text = format!(
+                "{name} failed {FATAL_ERRORS} times in a row after the faults had ended, the last time with: {error}. \
+                 Fix the guest, or call `sim.may_keep_failing({name:?})`"
+            );
+            let violation = self.explain(Violation::new("guest/keeps-failing", text), Some(guest), None);
+            self.schedule(world, world.now(), Step::Fail(violation));
         }
     }
 
@@ -358,6 +391,10 @@ impl Supervisor {
                 "{name} does not receive the reply to {request}, although the request was applied"
             );
             result = Err(io::ErrorKind::ConnectionReset.into());
+        }
+        if result.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
+            let unserved = &mut self.guests[guest].unserved_requests;
+            *unserved = unserved.saturating_sub(1);
         }
         self.control(world, |_| {});
         self.mailbox.complete(id, result);
@@ -417,11 +454,17 @@ impl Supervisor {
         let member = &mut self.guests[guest];
         (member.is_running, member.running_since) = (true, world.now());
         member.generation += 1;
+        member.unserved_requests = 0;
         let (process, program) = (Process { guest, generation: member.generation }, member.program.clone());
+        let host = self.agent_of(world, guest);
+        self.control(world, |runtime| runtime.start(process, &program, host));
+    }
+
+    /// Returns the host of a guest's agent.
+    fn agent_of(&self, world: &World, guest: usize) -> usize {
         // Programs usually talk to a client agent, if there is one.
         let first = world.plan.servers() % world.host_count();
-        let host = program.host.unwrap_or(first + guest % (world.host_count() - first));
-        self.control(world, |runtime| runtime.start(process, &program, host));
+        self.guests[guest].program.host.unwrap_or(first + guest % (world.host_count() - first))
     }
 
     /// Ends a guest's faults that expire by `deadline`. A paused guest resumes, a disconnected guest is reconnected,
