@@ -8,7 +8,7 @@ use std::process::Command;
 use std::{env, fs, io};
 
 /// The sources of both simulators, relative to the root of the repository.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "Cargo.lock",
     "core/base/src",
     "core/raft/src",
@@ -17,6 +17,7 @@ const SOURCES: [&str; 11] = [
     "http/types/src",
     "http/api/src",
     "http/client/src",
+    "sim/figures/src",
     "sim/model/src",
     "sim/components/src",
     "sim/src",

@@ -6,12 +6,9 @@ use std::ops::AddAssign;
 use std::time::Duration;
 
 use indicatif::HumanCount;
-use lictor_sim::stats::span;
+use lictor_figures::{Figures, Period};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-/// The description of the longest outage.
-pub(crate) const OUTAGE: &str = "longest time without a successful write";
 
 /// The result of a run. Its times count from the moment at which the cluster became ready.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -48,13 +45,6 @@ pub(crate) struct Event {
     pub(crate) text: String,
 }
 
-/// A time in which clients tried to write, and no write succeeded.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Outage {
-    pub(crate) start: Duration,
-    pub(crate) length: Duration,
-}
-
 /// What one or more runs have done.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Totals {
@@ -63,8 +53,7 @@ pub(crate) struct Totals {
     pub(crate) skipped_faults: u64,
     pub(crate) requests: u64,
     pub(crate) failed_requests: u64,
-    pub(crate) lost_locks: u64,
-    pub(crate) longest_outage: Option<Outage>,
+    pub(crate) figures: Figures,
     /// How often each fault fired, each rule was checked, and each notable thing happened.
     pub(crate) counters: BTreeMap<String, u64>,
 }
@@ -76,9 +65,7 @@ impl AddAssign<&Self> for Totals {
         self.skipped_faults += other.skipped_faults;
         self.requests += other.requests;
         self.failed_requests += other.failed_requests;
-        self.lost_locks += other.lost_locks;
-        let outages = self.longest_outage.into_iter().chain(other.longest_outage);
-        self.longest_outage = outages.max_by_key(|outage| outage.length);
+        self.figures += &other.figures;
         for (name, count) in &other.counters {
             *self.counters.entry(name.clone()).or_default() += count;
         }
@@ -101,15 +88,7 @@ impl Totals {
     pub(crate) fn losses(&self) -> String {
         let failed = HumanCount(self.failed_requests);
         let all = count(self.requests, "request");
-        format!("{failed} of {all} failed, {} lost", count(self.lost_locks, "lock"))
-    }
-
-    /// Describes the longest outage.
-    pub(crate) fn outage(&self) -> String {
-        let Some(Outage { start, length }) = self.longest_outage else {
-            return "not measured, because no client tried to write".to_owned();
-        };
-        format!("{OUTAGE}: {}, starting at {:.3} s", span(length), start.as_secs_f64())
+        format!("{failed} of {all} failed, {} lost", count(self.figures.lost_locks, "lock"))
     }
 
     /// Lists the counters, one per line.
@@ -120,7 +99,7 @@ impl Totals {
 
     /// Returns the fields that a run and a swarm share. They are those of `lictor-sim`.
     pub(crate) fn to_json(&self) -> Value {
-        let outage = self.longest_outage.map(|Outage { start, length }| {
+        let outage = self.figures.write_outage.map(|Period { start, length, .. }| {
             json!({ "seconds": length.as_secs_f64(), "from_seconds": start.as_secs_f64(), "datacenter": "dc1" })
         });
         json!({
@@ -130,7 +109,7 @@ impl Totals {
             "longest_outage": outage,
             "requests": self.requests,
             "failed_requests": self.failed_requests,
-            "lost_locks": self.lost_locks,
+            "lost_locks": self.figures.lost_locks,
         })
     }
 }

@@ -78,13 +78,17 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     if totals.skipped_faults > 0 {
         tell!(args.json, "skipped     {}; -v gives the reasons", count(totals.skipped_faults, "fault"));
     }
-    tell!(args.json, "clients     {}\noutage      {}", totals.losses(), totals.outage());
+    tell!(args.json, "clients     {}", totals.losses());
+    for (label, text) in totals.figures.lines() {
+        tell!(args.json, "{label:<11} {text}");
+    }
     tell!(args.json, "trace       {}", report.trace);
 
     if args.json {
         let mut result = totals.to_json();
         result["verdict"] = json!(if report.failure.is_some() { "failed" } else { "passed" });
         result["seed"] = json!(case.plan.seed);
+        result["figures"] = json!(totals.figures);
         result["trace"] = json!(report.trace);
         result["failure"] = json!(report.failure.as_ref().map(|failure| case.failure_json(failure)));
         crate::revision::add_to(&mut result);

@@ -1,6 +1,5 @@
 //! `lictor-madsim swarm`.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -10,13 +9,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use lictor_sim::stats::span;
+use lictor_figures::Runs;
 use serde_json::{Value, json};
 
 use super::case::{Source, SourceArgs};
 use super::{INTERRUPTED, jobs, shrink};
 use crate::job::{self, Stopped};
-use crate::report::{OUTAGE, Report, Totals, count};
+use crate::report::{Report, Totals, count};
 use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
 
 /// The duration of a swarm without `--seeds` and `--for`.
@@ -69,8 +68,7 @@ pub(super) struct Args {
 struct Results {
     runs: u64,
     totals: Totals,
-    /// The longest outage of each run that had writes, with the run's seed.
-    outages: Vec<(Duration, u64)>,
+    figures: Runs,
     failures: BTreeMap<u64, Report>,
     /// The reason why the swarm has ended early.
     stopped: Option<Stopped>,
@@ -80,18 +78,10 @@ impl Results {
     fn add(&mut self, seed: u64, report: Report) {
         self.runs += 1;
         self.totals += &report.totals;
-        self.outages.extend(report.totals.longest_outage.map(|outage| (outage.length, seed)));
+        self.figures.add(seed, report.totals.figures);
         if report.failure.is_some() {
             self.failures.insert(seed, report);
         }
-    }
-
-    /// Returns the median outage, and the longest one with the lowest seed that had it.
-    fn outages(&self) -> Option<(Duration, (Duration, u64))> {
-        let mut lengths: Vec<Duration> = self.outages.iter().map(|(length, _)| *length).collect();
-        lengths.sort_unstable();
-        let worst = self.outages.iter().copied().max_by_key(|(length, seed)| (*length, Reverse(*seed)))?;
-        Some(((lengths[(lengths.len() - 1) / 2] + lengths[lengths.len() / 2]) / 2, worst))
     }
 
     fn to_json(&self, source: &Source) -> Value {
@@ -101,8 +91,10 @@ impl Results {
         let mut fields = self.totals.to_json();
         fields["name"] = json!(source.name());
         fields["seeds"] = json!(self.runs);
-        fields["median_outage_seconds"] = json!(self.outages().map(|(median, _)| median.as_secs_f64()));
-        fields["worst_seed"] = json!(self.outages().map(|(_, (_, seed))| seed));
+        let outages = self.figures.outages();
+        fields["median_outage_seconds"] = json!(outages.map(|outages| outages.median.as_secs_f64()));
+        fields["worst_seed"] = json!(outages.map(|outages| outages.worst_seed));
+        fields["figures"] = json!(source.is_file().then_some(&self.figures));
         fields["failures"] = self.failures.iter().filter_map(describe).collect();
         fields
     }
@@ -200,8 +192,10 @@ fn print_totals(args: &Args, source: &Source, results: &Results, first: u64) {
     complain!("{}: {} ({seeds:?}{steps}), {}", source.name(), count(results.runs, "seed"), results.totals.amounts());
     if source.is_file() {
         complain!("clients: {}", results.totals.losses());
-        if let Some((median, (worst, seed))) = results.outages() {
-            complain!("outage:  {OUTAGE}: median {}, worst {} (seed {seed})", span(median), span(worst));
+        for (label, text) in results.figures.lines() {
+            complain!("{label}:{:1$}{text}", "", 8 - label.len());
+        }
+        if let Some(seed) = results.figures.outages().map(|outages| outages.worst_seed) {
             complain!("worst:   {} -v", source.case(Some(seed)).command("run"));
         }
         if results.totals.skipped_faults > 0 {

@@ -97,9 +97,11 @@ pub(crate) enum Workload {
     SlowReaders,
     Leaks,
     Hoarders,
+    Steady,
 }
 
 impl Workload {
+    /// The workloads that check rules. `Steady` only measures.
     const ALL: [Self; 10] = [
         Self::Keys,
         Self::Locks,
@@ -134,6 +136,7 @@ impl Scenario {
         match self.name {
             "kv" => &[Workload::Keys],
             "locks" => &[Workload::Keys, Workload::Locks],
+            "steady" => &[Workload::Steady],
             _ => &Workload::ALL,
         }
     }
@@ -144,9 +147,10 @@ impl FromStr for Scenario {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, has_acl) = text.strip_suffix("+acl").map_or((text, false), |name| (name, true));
-        let known = ["kv", "locks", "mixed"].into_iter().find(|known| *known == name);
-        let unknown =
-            || format!("lictor-madsim has no scenario {name:?}: use kv, locks or mixed, with or without `+acl`");
+        let known = ["kv", "locks", "mixed", "steady"].into_iter().find(|known| *known == name);
+        let unknown = || {
+            format!("lictor-madsim has no scenario {name:?}: use kv, locks, mixed or steady, with or without `+acl`")
+        };
         Ok(Self { name: known.ok_or_else(unknown)?, has_acl })
     }
 }

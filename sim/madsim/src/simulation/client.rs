@@ -7,11 +7,13 @@ use std::rc::Rc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use lictor_figures::{Event, Outcome};
 use lictor_machine::time::{elapsed, sleep, timeout};
 
 use super::agent::Agent;
 use super::give_up::GiveUp;
 use super::http::{Connection, Request, Response};
+use super::measure::{self, PendingWrite};
 use super::run::Run;
 
 /// How long a client waits for a response, besides the time that the request asks to block. This covers the agent's waits
@@ -37,6 +39,14 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    /// Returns what the failure of a write says about the cluster.
+    const fn outcome(&self) -> Outcome {
+        match self {
+            Self::Unanswered(_) | Self::Status(Response { status: 429 | 500.., .. }) => Outcome::Failed,
+            Self::NotSent(_) | Self::Status(_) => Outcome::Inconclusive,
+        }
+    }
+
     /// Returns whether the client knows that the request had no effect.
     pub(super) const fn is_refusal(&self) -> bool {
         match self {
@@ -82,22 +92,16 @@ impl Client {
         if let Some(give_up) = GiveUp::draw(&run, request) {
             return self.give_up(agent, request, give_up).await;
         }
-        if request.is_write {
-            run.recorder.begin_write();
+        let write = request.is_write.then(|| PendingWrite::begin(&run, agent.number));
+        if !request.is_write && request.wait.is_zero() {
+            measure::observe(&run, Event::WriterWaits);
         }
         let (attempt, result) = self.attempt(agent, request, TIMEOUT + request.wait).await;
-        if request.is_write {
-            run.recorder.end_write(result.is_ok());
+        if let Some(write) = write {
+            write.end(result.as_ref().map_or_else(Failure::outcome, |_| Outcome::Committed));
         }
 
-        run.recorder.update(|totals| {
-            totals.requests += 1;
-            totals.failed_requests += u64::from(result.is_err());
-        });
-        match &result {
-            Ok(response) => run.recorder.note_detail(&agent.name, format_args!("{request}: {response}")),
-            Err(failure) => run.recorder.note(&agent.name, format_args!("{request} failed: {failure}")),
-        }
+        self.count(agent, request, &result);
         if run.calm.has_lasted_since(attempt.start) {
             let failure = result.as_ref().err().filter(|failure| !attempt.excuses(failure, &run, agent, request));
             run.require("http/served", failure.is_none(), || {
@@ -107,6 +111,19 @@ impl Client {
             });
         }
         result
+    }
+
+    /// Adds a request that has ended to the totals and to the event log.
+    pub(super) fn count(&self, agent: &Agent, request: &Request, result: &Result<Response, Failure>) {
+        let recorder = &self.run.recorder;
+        recorder.update(|totals| {
+            totals.requests += 1;
+            totals.failed_requests += u64::from(result.is_err());
+        });
+        match result {
+            Ok(response) => recorder.note_detail(&agent.name, format_args!("{request}: {response}")),
+            Err(failure) => recorder.note(&agent.name, format_args!("{request} failed: {failure}")),
+        }
     }
 
     /// Repeats a request until it succeeds.

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `run.rs` | the state that all tasks share |
 //! | `recorder.rs`, `watchdog.rs` | events, totals, and the end of the run |
+//! | `measure.rs` | the observations from which the figures are computed |
 //! | `agent.rs`, `settings.rs`, `certificates.rs` | the agents' hosts and files |
 //! | `operator.rs` | the set-up, the supervision and the test for recovery |
 //! | `faults.rs`, `lifecycle.rs`, `calm.rs` | faults, their restarts, and the periods without any |
@@ -23,6 +24,7 @@ mod files;
 mod give_up;
 mod http;
 mod lifecycle;
+mod measure;
 mod operator;
 mod recorder;
 mod run;
@@ -75,7 +77,10 @@ async fn conduct(run: Rc<Run>) {
 
     run.recorder.start_clock();
     let clients = workloads::start(&run);
-    let inject = |fault| spawn_local(faults::inject(Rc::clone(&run), fault));
+    let inject = |number| {
+        let fault = faults::inject(Rc::clone(&run), number);
+        spawn_local(measure::follow(Rc::clone(&run), fault, workloads::follow_power))
+    };
     let faults = join_all((0..run.plan.faults.len()).map(inject));
     sleep(run.plan.duration).await;
     faults.await;
@@ -83,7 +88,8 @@ async fn conduct(run: Rc<Run>) {
     run.recorder.note("", "the fault phase has ended");
     run.calm.settled().await;
     sleep(run.plan.recovery).await;
-    run.end_workloads();
+    run.recorder.stop_measuring();
+    workloads::stop(&run);
     let have_finished = timeout(FINISH_TIMEOUT, clients).await.is_ok();
     run.require("recovery/clients-finish", have_finished, || "a client's last request has not succeeded".to_owned());
     workloads::check_end(&run).await;

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
+use lictor_figures::Meter;
 use lictor_machine::time::elapsed;
 use lictor_machine::{Host, Observer};
-use lictor_sim::stats::span;
 
-use crate::report::{Event, Failure, Outage, Report, Totals};
+use crate::report::{Event, Failure, Report, Totals};
 
 /// The number of events that a run keeps unless it is verbose.
 const LAST_EVENTS: usize = 32;
@@ -32,10 +32,9 @@ pub(super) struct Recorder {
     /// The last message that each agent has printed.
     last_lines: RefCell<BTreeMap<Host, String>>,
     totals: RefCell<Totals>,
-    /// The start of the first write since the last successful one.
-    waiting_since: Cell<Option<Duration>>,
-    /// The number of writes in progress.
-    open_writes: Cell<usize>,
+    /// The measurement, from the plan's time zero until the clients stop.
+    meter: RefCell<Option<Meter>>,
+    last_write_id: Cell<u64>,
 }
 
 impl Recorder {
@@ -49,8 +48,8 @@ impl Recorder {
             events: RefCell::default(),
             last_lines: RefCell::default(),
             totals: RefCell::default(),
-            waiting_since: Cell::default(),
-            open_writes: Cell::default(),
+            meter: RefCell::default(),
+            last_write_id: Cell::default(),
         });
         INSTALLED.with(|installed| drop(installed.set(Rc::clone(&recorder))));
 
@@ -69,6 +68,8 @@ impl Recorder {
     /// Makes the present the plan's time zero.
     pub(super) fn start_clock(&self) {
         self.origin.set(Some(elapsed()));
+        self.meter.replace(Some(Meter::default()));
+        self.observe(lictor_figures::Event::Started);
         self.note("", "the cluster is ready");
     }
 
@@ -102,32 +103,47 @@ impl Recorder {
         self.update(|totals| *totals.counters.entry(name.to_string()).or_default() += 1);
     }
 
-    pub(super) fn begin_write(&self) {
-        self.open_writes.set(self.open_writes.get() + 1);
-        self.waiting_since.set(self.waiting_since.get().or(Some(self.plan_time())));
+    /// Returns an ID that no other write has. The IDs descend, because those of the workload `steady` ascend from 0.
+    pub(super) fn next_write_id(&self) -> u64 {
+        self.last_write_id.update(|id| id.wrapping_sub(1));
+        self.last_write_id.get()
     }
 
-    /// Ends the outage if the write has succeeded, and checks its length.
-    pub(super) fn end_write(&self, has_succeeded: bool) {
-        self.open_writes.set(self.open_writes.get() - 1);
-        let now = self.plan_time();
-        let Some(start) = self.waiting_since.get().filter(|_| has_succeeded) else { return };
-        self.waiting_since.set((self.open_writes.get() > 0).then_some(now));
+    /// Passes an event to the meter, and checks the length of an outage that has ended.
+    pub(super) fn observe(&self, event: lictor_figures::Event) {
+        if let Some(meter) = &mut *self.meter.borrow_mut() {
+            meter.observe(self.plan_time(), event);
+        }
+        self.check_outage(false);
+    }
 
-        let length = now - start;
-        self.update(|totals| {
-            if totals.longest_outage.is_none_or(|longest| length > longest.length) {
-                totals.longest_outage = Some(Outage { start, length });
-            }
-        });
-        if let Some(bound) = self.max_outage.filter(|bound| length > *bound) {
-            let from = start.as_secs_f64();
-            let to = now.as_secs_f64();
-            let length = span(length);
-            let bound = span(bound);
-            let text =
-                format!("no write succeeded for {length}, from {from:.3} s to {to:.3} s, but `max_outage` is {bound}");
-            self.fail("plan/max-outage", text);
+    /// Returns whether an agent is away, or the servers have no quorum.
+    pub(super) fn is_cut_off(&self, agent: usize) -> bool {
+        self.meter.borrow().as_ref().is_some_and(|meter| meter.is_away(agent) || !meter.has_quorum())
+    }
+
+    /// Completes the figures, and checks the length of an outage that has not ended.
+    pub(super) fn stop_measuring(&self) {
+        self.update_figures();
+        self.check_outage(true);
+        self.meter.take();
+    }
+
+    fn update_figures(&self) {
+        // After a panic, any of the cells may be borrowed.
+        if let (Ok(mut meter), Ok(mut totals)) = (self.meter.try_borrow_mut(), self.totals.try_borrow_mut())
+            && let Some(meter) = &mut *meter
+        {
+            meter.advance(self.plan_time());
+            totals.figures = meter.figures();
+        }
+    }
+
+    fn check_outage(&self, is_run_over: bool) {
+        let Some(bound) = self.max_outage else { return };
+        let excessive = self.meter.borrow().as_ref().and_then(|meter| meter.excessive_outage(bound, is_run_over));
+        if let Some(outage) = excessive {
+            self.fail("plan/max-outage", outage.describe_excess(bound));
         }
     }
 
@@ -158,6 +174,7 @@ impl Recorder {
         let origin = self.origin.get().unwrap_or_default().as_secs_f64();
         let events = self.events.try_borrow().map_or_default(|events| events.clone());
         report.events = events.into_iter().map(|event| Event { seconds: event.seconds - origin, ..event }).collect();
+        self.update_figures();
         report.totals = self.totals.try_borrow().map_or_default(|totals| totals.clone());
         report.totals.simulated = elapsed();
         report.trace = format!("{:016x}", lictor_machine::trace());

@@ -14,7 +14,7 @@ use super::calm::{Calm, Spells};
 use super::certificates::Authority;
 use super::recorder::Recorder;
 use super::settings;
-use super::workloads::Keys;
+use super::workloads::{Applications, Keys};
 use crate::layout::{APPLICATION, HTTP_PORT, HTTPS_PORT};
 use crate::plan::Plan;
 use crate::random::Random;
@@ -41,6 +41,7 @@ pub(super) struct Run {
     pub(super) connector: Option<TlsConnector>,
     pub(super) calm: Calm,
     pub(super) keys: RefCell<Keys>,
+    pub(super) applications: Applications,
     /// The source of the decisions of clients to give up.
     pub(super) give_ups: RefCell<Random>,
     /// The restores of snapshots. One whose outcome is unknown never ends.
@@ -71,6 +72,7 @@ impl Run {
             hosts: Hosts { application, operator, clients, abusers },
             calm: Calm::default(),
             keys: RefCell::default(),
+            applications: Applications::default(),
             restores: Spells::default(),
             failing_services: RefCell::default(),
             losses_ppm: RefCell::default(),

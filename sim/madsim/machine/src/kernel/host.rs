@@ -118,6 +118,12 @@ impl Host {
         process::start(self, Box::pin(main));
     }
 
+    /// Returns whether the host has power.
+    #[must_use]
+    pub fn is_powered(self) -> bool {
+        self.with(|host| host.is_powered)
+    }
+
     /// Returns whether the host has a process.
     #[must_use]
     pub fn is_running(self) -> bool {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use lictor_figures::Event;
 use lictor_machine::time::{elapsed, sleep};
 use serde_json::json;
 
@@ -15,6 +16,7 @@ use super::{Task, any_agent, rest};
 use crate::random::Random;
 use crate::simulation::client::Client;
 use crate::simulation::http::Request;
+use crate::simulation::measure;
 use crate::simulation::run::Run;
 
 const KEY: &str = "/v1/kv/app/lock";
@@ -49,10 +51,26 @@ async fn compete(mut client: Client, holders: Holders, mut random: Random) {
             }
             hold(&mut client, agent, &session, start, random.within(1..=4)).await;
             holders.borrow_mut().remove(&session);
-            let _ = client.call(agent, &Request::put(format!("{KEY}?release={session}"), "")).await;
+            release(&mut client, agent, &session, start).await;
         }
         // Otherwise, the session expires.
         let _ = client.call(agent, &Request::put(format!("/v1/session/destroy/{session}"), "")).await;
+    }
+}
+
+/// Releases the lock. Records a loss if the session has ended first, or if the holder's agent is unavailable, so that the
+/// lock can only end with its session.
+async fn release(client: &mut Client, agent: usize, session: &str, start: Duration) {
+    let run = Rc::clone(&client.run);
+    let is_lost = match client.call(agent, &Request::put(format!("{KEY}?release={session}"), "")).await {
+        Ok(response) => response.json() == false,
+        // A client that gives up its request at a working agent abandons the lock.
+        Err(_) => run.recorder.is_cut_off(agent),
+    };
+    // A restore frees the lock on purpose.
+    if is_lost && !run.restores.has_held_since(start) {
+        run.recorder.note(&run.agents[agent].name, format_args!("session {session} has lost its lock"));
+        measure::observe(&run, Event::LockLost { agent, key: KEY.to_owned() });
     }
 }
 
@@ -86,8 +104,7 @@ async fn hold(client: &mut Client, agent: usize, session: &str, start: Duration,
             });
         }
         if !is_kept {
-            run.recorder.note(&run.agents[agent].name, format_args!("session {session} has lost its lock"));
-            return run.recorder.update(|totals| totals.lost_locks += 1);
+            return;
         }
     }
 }

@@ -8,6 +8,7 @@ mod probes;
 mod services;
 mod slow_readers;
 mod snapshots;
+mod steady;
 mod streams;
 mod watches;
 
@@ -20,6 +21,7 @@ pub(super) use keys::Keys;
 use lictor_machine::task::spawn_local;
 use lictor_machine::time::{elapsed, sleep};
 pub(super) use services::start_application;
+pub(super) use steady::{Applications, follow_power};
 use tokio::sync::oneshot;
 
 use super::http::Request;
@@ -59,6 +61,7 @@ pub(super) fn start(run: &Rc<Run>) -> impl Future<Output = ()> + use<> {
             Workload::Probes => clients.extend(one(|run, random| Box::pin(probes::monitor(run, random)))),
             Workload::Leaks => clients.extend(one(|run, random| Box::pin(connections::leak(run, random)))),
             Workload::Hoarders => abusers.extend(one(|run, random| Box::pin(connections::hoard(run, random)))),
+            Workload::Steady => steady::start(run),
             Workload::SlowReaders => {
                 abusers.extend(one(|run, random| Box::pin(slow_readers::abuse(run, random))));
                 abusers.extend(one(|run, random| Box::pin(downloads::download(run, random))));
@@ -75,6 +78,12 @@ pub(super) fn start(run: &Rc<Run>) -> impl Future<Output = ()> + use<> {
         end
     });
     async { drop(join_all(ends).await) }
+}
+
+/// Tells the clients to finish.
+pub(super) fn stop(run: &Run) {
+    run.end_workloads();
+    steady::stop(run);
 }
 
 /// Checks what must hold after all clients have finished and closed their connections.

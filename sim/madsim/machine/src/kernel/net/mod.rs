@@ -17,7 +17,7 @@ mod stream;
 pub(crate) mod tcp;
 pub(crate) mod udp;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;
@@ -69,6 +69,17 @@ pub fn mend(from: Host, to: Host) {
     world::with(|world| *world.network.cuts.get_mut(&(from, to)).expect("the link should be cut") -= 1);
 }
 
+/// Returns whether the packets from one host to another are dropped because of a [`cut`].
+#[must_use]
+pub fn is_cut(from: Host, to: Host) -> bool {
+    world::with(|world| world.network.is_cut(from, to))
+}
+
+/// Lets two hosts stand for two processes on one machine, whose packets do not cross the network.
+pub fn share_machine(one: Host, other: Host) {
+    world::with(|world| world.network.local_links.extend([(one, other), (other, one)]));
+}
+
 /// The number of a socket. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SocketId(u64);
@@ -84,6 +95,8 @@ pub(crate) struct Network {
     conditions: Conditions,
     /// The number of cuts of each directed link.
     cuts: BTreeMap<(Host, Host), u32>,
+    /// The directed links between hosts that share a machine.
+    local_links: BTreeSet<(Host, Host)>,
     sockets: BTreeMap<SocketId, Socket>,
     /// The listeners and the UDP sockets, by port.
     bound: BTreeMap<(Host, Protocol, u16), Vec<SocketId>>,
@@ -171,7 +184,9 @@ impl World {
     /// Draws whether a packet arrives.
     fn delivers(&mut self, from: Host, to: Host) -> bool {
         let is_cut = self.network.is_cut(from, to);
-        from == to || self.hosts[to.0].is_powered && !is_cut && !self.chance(self.network.conditions.loss_ppm)
+        let is_local = self.network.local_links.contains(&(from, to));
+        let loss_ppm = if is_local { 0 } else { self.network.conditions.loss_ppm };
+        from == to || self.hosts[to.0].is_powered && !is_cut && !self.chance(loss_ppm)
     }
 
     /// Draws the time at which a packet arrives that is sent now.
