@@ -1,6 +1,6 @@
 //! The result of a run, and its description for people and for scripts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::AddAssign;
 use std::time::Duration;
@@ -51,6 +51,8 @@ pub(crate) struct Totals {
     pub(crate) simulated: Duration,
     pub(crate) faults: u64,
     pub(crate) skipped_faults: u64,
+    /// The numbers in the plan of the faults that have struck.
+    pub(crate) struck_faults: BTreeSet<usize>,
     pub(crate) requests: u64,
     pub(crate) failed_requests: u64,
     pub(crate) figures: Figures,
@@ -63,6 +65,7 @@ impl AddAssign<&Self> for Totals {
         self.simulated += other.simulated;
         self.faults += other.faults;
         self.skipped_faults += other.skipped_faults;
+        self.struck_faults.extend(&other.struck_faults);
         self.requests += other.requests;
         self.failed_requests += other.failed_requests;
         self.figures += &other.figures;

@@ -64,7 +64,7 @@ impl FastPaths {
         // Without a leadership transfer, the other servers wait for an election timeout after the last heartbeat.
         let election_timeout = Options::with_multiplier(plan.raft_multiplier).election_timeout;
         let alone = election_timeout * 3 / 4;
-        let hop = Duration::from_micros(plan.network.latency_us.1 + plan.network.jitter_us);
+        let hop = plan.longest_latency();
         let sync = plan.hosts.iter().map(|host| host.sync_us.1 + host.step_us.1).max().unwrap_or_default();
         let named = hop * 4 + Duration::from_micros(sync) * 4;
         let is_flawless = plan.is_flawless();

@@ -93,7 +93,7 @@ fn judges_health(plan: &Plan) -> bool {
     let has_more_than_keys = pool.services > 0
         || plan.workload_keys().any(|key| !["cleanup", "scaling", "server_names"].contains(&key.as_str()))
         || crate::world::fault::fleet::is_planned(plan);
-    has_more_than_keys && plan.network.latency_us.1 + plan.network.jitter_us <= LAN_LATENCY_US
+    has_more_than_keys && plan.longest_latency().as_micros() <= u128::from(LAN_LATENCY_US)
 }
 
 /// Returns the checkers used in every run. The [kernel](crate::world::kernel) checks raft's safety properties before

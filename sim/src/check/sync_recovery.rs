@@ -29,7 +29,7 @@ const RULE: &str = "registration/backoff-ends";
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The number of consecutive messages that a probe and a comparison may need.
-const MESSAGES: u64 = 10;
+const MESSAGES: u32 = 10;
 
 /// The interval at which the agents in an outage are compared with the catalog.
 const SAMPLING: Duration = Duration::from_millis(100);
@@ -80,8 +80,7 @@ impl Host {
         }
 
         let since = *self.waiting_since.insert(earlier.unwrap_or(now));
-        let network = &world.plan.network;
-        let limit = LIMIT + Duration::from_micros((network.latency_us.1 + network.jitter_us) * MESSAGES);
+        let limit = LIMIT + world.normal_latency() * MESSAGES;
         require!(
             now <= since + limit,
             RULE,

@@ -17,7 +17,7 @@ use lictor_sim::swarm::{self, Template, processors};
 use lictor_sim::{Plan, Simulation};
 use serde_json::{Value, json};
 
-use crate::seed_options::{parse_time, quoted};
+use crate::seed_options::{UNTESTABLE, parse_time, quoted, untested};
 use crate::{json_output, revision, summary};
 
 /// Maximum number of characters printed per event, except at the most verbose level.
@@ -354,8 +354,15 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
     tell!("outage      {}", summary::outage(&report.stats));
     tell!("trace       {}", report.trace);
 
+    let problem = untested(&report.stats.untested_faults(), &case.replay());
+    let verdict = match (&report.failure, &problem) {
+        (Some(_), _) => "failed",
+        (None, Some(_)) => "untestable",
+        (None, None) => "passed",
+    };
     let mut result = json_output::totals(&report.stats);
-    result["verdict"] = json!(if report.failure.is_some() { "failed" } else { "passed" });
+    result["verdict"] = json!(verdict);
+    result["raft_multiplier"] = json!(case.plan.raft_multiplier);
     result["seed"] = json!(report.seed);
     result["trace"] = json!(report.trace.to_string());
     result["failure"] = json!(report.failure.as_ref().map(|failure| case.failure_json(failure)));
@@ -368,7 +375,11 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
     if let Some(path) = &args.picture {
         save("picture", path, &case.explain().picture())?;
     }
-    tell!("passed");
+    tell!("{verdict}");
+    if let Some(problem) = problem {
+        complain!("error: {problem}");
+        return Ok(ExitCode::from(UNTESTABLE));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -103,3 +103,17 @@ pub(crate) fn parse_open_seeds(text: &str) -> Result<Range<u64>, String> {
         _ => parse_seeds(text),
     }
 }
+
+/// The exit status if a fault of a hand-written plan never struck. The plan needs a change, as invalid input does.
+pub(crate) const UNTESTABLE: u8 = 2;
+
+/// Explains the verdict `untestable`, or returns `None` if `faults` is empty. `replay` is the command for one run.
+pub(crate) fn untested(faults: &[String], replay: &str) -> Option<String> {
+    (!faults.is_empty()).then(|| {
+        format!(
+            "{} never struck, so the plan was not tested. `{replay} -v` gives the reason. Change the plan, or mark the \
+             fault \"optional\": true",
+            faults.join(", ")
+        )
+    })
+}

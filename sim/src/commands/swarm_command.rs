@@ -17,7 +17,9 @@ use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, Summary, Template, processors, swarm};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
-use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
+use crate::seed_options::{
+    OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure, untested,
+};
 use crate::swarm_results::{Batch, SharedResults};
 use crate::{json_output, summary};
 
@@ -239,11 +241,15 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         time_left = time_left.map(|left| left.saturating_sub(elapsed));
         let mut problems = problems(args, source, &summary);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
+        let replay = format!("lictor-sim run {} --seed {}", source.options(), seeds.start);
+        let untested = untested(&summary.stats.untested_faults(), &replay).filter(|_| problems.is_empty());
 
         // The lock keeps Ctrl-C from printing the same totals.
         let mut locked = results.lock();
         locked.problems.extend(problems.iter().map(|problem| format!("{source}: {problem}")));
-        tell!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
+        locked.untested = untested.as_ref().map(|problem| format!("{source}: {problem}"));
+        let verdict = if untested.is_some() { "untestable" } else { "passed" };
+        tell!("{}", if problems.is_empty() { verdict.to_owned() } else { problems.join("\n") });
         // Seeds start in ascending order, and every seed that starts also finishes.
         let seeds = seeds.start..seeds.start + (summary.stats.runs - 1) * args.shard.count.get() + 1;
         // Scripts compare the standard output with "passed".
@@ -253,7 +259,7 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         drop(locked);
 
         if matches!(source, Source::File(_)) {
-            report_skipped(source, &summary.stats, seeds.start);
+            report_skipped(&summary.stats, untested.as_deref(), &replay);
         }
         if args.fresh {
             let check = if args.check_determinism { " --check-determinism" } else { "" };
@@ -284,8 +290,8 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         tell!("{gaps}");
         results.lock().problems.push(gaps);
     }
-    let has_passed = results.lock().finish(false);
-    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let status = results.lock().finish(false);
+    Ok(ExitCode::from(status))
 }
 
 /// Describes in one line how much a swarm has simulated.
@@ -294,14 +300,17 @@ fn totals(seeds: &Range<u64>, shard: Shard, stats: &Stats) -> String {
     format!("{} ({seeds:?}{step}), {}", summary::count(stats.runs, "seed"), summary::totals(stats))
 }
 
-/// Prints the skipped faults, and a warning for each kind of fault that never fired. `seed` is one of the swarm's seeds.
-fn report_skipped(source: &Source, stats: &Stats, seed: u64) {
+/// Prints the skipped faults, and why the plan is `untested` or else a warning for each kind of fault that never fired.
+/// `replay` is the command for one of the swarm's seeds.
+fn report_skipped(stats: &Stats, untested: Option<&str>, replay: &str) {
     if let Some(faults) = summary::skipped(stats) {
         complain!("skipped: {faults}");
     }
+    if let Some(problem) = untested {
+        return complain!("error: {problem}");
+    }
     for key in stats.unfired_faults() {
-        let replay = format!("lictor-sim run {} --seed {seed} -v", source.options());
-        complain!("warning: the fault `{key}` fired in no seed; `{replay}` gives the reason");
+        complain!("warning: the fault `{key}` fired in no seed; `{replay} -v` gives the reason");
     }
 }
 
@@ -328,8 +337,11 @@ fn run_seeds(
         "{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}"
     });
     bar.set_style(style.expect("the progress bar template should be valid"));
-    let is_file = matches!(source, Source::File(_));
-    results.lock().batches.push(Batch::new(source.to_string(), source.options(), is_file, bar.clone()));
+    let raft_multiplier = match source {
+        Source::File(template) => Some(template.plan().raft_multiplier),
+        Source::Scenario(..) => None,
+    };
+    results.lock().batches.push(Batch::new(source.to_string(), source.options(), raft_multiplier, bar.clone()));
     let begin = Instant::now();
     let is_done = |stats: &Stats| {
         time_limit.is_some_and(|limit| begin.elapsed() >= limit)

@@ -10,10 +10,11 @@ use lictor_sim::Report;
 use lictor_sim::stats::{Stats, span};
 use serde_json::{Value, json};
 
+use crate::seed_options::UNTESTABLE;
 use crate::{interrupt, json_output, summary};
 
 /// The exit status of a swarm that is interrupted before any failure.
-const INTERRUPTED: i32 = 130;
+const INTERRUPTED: u8 = 130;
 
 /// The finished runs of one scenario or plan file.
 #[derive(Debug, Default)]
@@ -21,7 +22,8 @@ pub(crate) struct Batch {
     name: String,
     /// The command-line options that select the scenario or file.
     options: String,
-    is_file: bool,
+    /// The multiplier of a plan file, or `None` for a scenario, whose seeds draw their own.
+    raft_multiplier: Option<u32>,
     stats: Stats,
     /// The longest outage of each run that had writes, with the run's seed.
     outages: Vec<(Duration, u64)>,
@@ -32,8 +34,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn new(name: String, options: String, is_file: bool, bar: ProgressBar) -> Self {
-        Self { name, options, is_file, bar: Some(bar), ..Self::default() }
+    pub(crate) fn new(name: String, options: String, raft_multiplier: Option<u32>, bar: ProgressBar) -> Self {
+        Self { name, options, raft_multiplier, bar: Some(bar), ..Self::default() }
     }
 
     pub(crate) fn add(&mut self, report: &Report, failure: Option<Value>) {
@@ -56,9 +58,8 @@ impl Batch {
 
     /// Prints the impact of a plan file's faults. The seeds of a scenario differ too much for a comparison.
     pub(crate) fn print_impact(&self) {
-        if !self.is_file || self.stats.runs == 0 {
-            return;
-        }
+        let Some(multiplier) = self.raft_multiplier.filter(|_| self.stats.runs > 0) else { return };
+        complain!("timing:  raft multiplier {multiplier}");
         complain!("clients: {}", summary::losses(&self.stats, 9));
         let Some((median, (length, seed))) = self.median_outage().zip(self.worst()) else {
             return complain!("outage:  {}", summary::NO_WRITES);
@@ -71,6 +72,7 @@ impl Batch {
         let mut fields = json_output::totals(&self.stats);
         fields["name"] = json!(self.name);
         fields["seeds"] = json!(self.stats.runs);
+        fields["raft_multiplier"] = json!(self.raft_multiplier);
         fields["median_outage_seconds"] = json!(self.median_outage().map(json_output::seconds));
         fields["worst_seed"] = json!(self.worst().map(|(_, seed)| seed));
         fields["failures"] = self.failures.values().cloned().collect();
@@ -84,6 +86,8 @@ pub(crate) struct Results {
     pub(crate) batches: Vec<Batch>,
     /// The reasons why the finished batches have failed.
     pub(crate) problems: Vec<String>,
+    /// The reason why a plan file was not tested, although no seed has failed.
+    pub(crate) untested: Option<String>,
     is_finished: bool,
 }
 
@@ -92,18 +96,20 @@ impl Results {
         self.batches.last_mut().expect("a batch should have started")
     }
 
-    /// Prints the JSON result, if it is selected. Returns whether nothing has failed.
-    pub(crate) fn finish(&mut self, is_interrupted: bool) -> bool {
+    /// Prints the JSON result, if it is selected. Returns the exit status.
+    pub(crate) fn finish(&mut self, is_interrupted: bool) -> u8 {
         self.is_finished = true;
         let is_clean = self.problems.is_empty() && self.batches.iter().all(|batch| batch.failures.is_empty());
-        let verdict = match (is_clean, is_interrupted) {
-            (false, _) => "failed",
-            (true, true) => "interrupted",
-            (true, false) => "passed",
+        let (verdict, status) = match (is_clean, is_interrupted) {
+            (false, _) => ("failed", 1),
+            (true, true) => ("interrupted", INTERRUPTED),
+            (true, false) if self.untested.is_some() => ("untestable", UNTESTABLE),
+            (true, false) => ("passed", 0),
         };
+        let problems: Vec<&String> = self.problems.iter().chain(&self.untested).collect();
         let swarms: Vec<Value> = self.batches.iter().map(Batch::to_json).collect();
-        json_output::print(json!({ "verdict": verdict, "problems": self.problems, "swarms": swarms }));
-        is_clean
+        json_output::print(json!({ "verdict": verdict, "problems": problems, "swarms": swarms }));
+        status
     }
 
     /// Prints the totals of the finished runs, and exits without waiting for the others.
@@ -126,7 +132,7 @@ impl Results {
                 complain!("failed:  lictor-sim run {} --seed {seed}", batch.options);
             }
         }
-        std::process::exit(if self.finish(true) { INTERRUPTED } else { 1 });
+        std::process::exit(self.finish(true).into());
     }
 }
 

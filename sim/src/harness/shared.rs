@@ -6,8 +6,9 @@ use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
 use crate::check::linear::{self, Finding, OutsideWrite};
-pub use crate::plans::plan_file::faults::{read_fault, read_target};
+pub use crate::plans::plan_file::faults::{is_optional, read_fault, read_target};
 pub use crate::plans::plan_file::node::Node;
+pub use crate::plans::plan_file::overlay::read_settings;
 pub use crate::plans::plan_file::read_document;
 use crate::world::kernel::history::{Op, Outcome, value_of};
 pub use crate::world::kernel::host::{Traffic, address, host_at, peer, server_of};

@@ -78,6 +78,15 @@ impl Plan {
                 host.drift_ppm
             ));
         }
+        if !self.zones.fits(self.hosts.len()) {
+            return Err("the zones do not match the hosts: put every host into one zone".to_owned());
+        }
+        if !self.zones.is_empty() && self.datacenter.is_some() {
+            return Err("a plan with several datacenters cannot have `zones`: use `wan` for their latency".to_owned());
+        }
+        for fault in &self.faults {
+            fault.check_zone(&self.zones).map_err(|why| format!("the fault at {} ms: {why}", fault.at_ms))?;
+        }
         self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
     }
 

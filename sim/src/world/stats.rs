@@ -53,6 +53,8 @@ pub struct Stats {
     pub faults: BTreeMap<&'static str, u64>,
     /// The faults that became due or were skipped, by their names in plan files.
     pub(crate) faults_by_key: BTreeMap<&'static str, FaultCount>,
+    /// The runs in which each required fault of a hand-written plan became due or was skipped, by its place and its name.
+    pub(crate) required_faults: BTreeMap<(String, &'static str), FaultCount>,
     /// Messages sent.
     pub messages: u64,
     /// Messages lost.
@@ -325,6 +327,13 @@ impl Stats {
         unfired.map(|(key, _)| *key).collect()
     }
 
+    /// Describes the required faults of a hand-written plan that struck in none of the runs, as in `faults[1] (wipe)`.
+    #[must_use]
+    pub fn untested_faults(&self) -> Vec<String> {
+        let untested = self.required_faults.iter().filter(|(_, count)| count.skipped >= count.due);
+        untested.map(|((place, key), _)| format!("{place} ({key})")).collect()
+    }
+
     /// Returns the number of operations.
     #[must_use]
     pub fn operations(&self) -> u64 {
@@ -347,6 +356,11 @@ impl AddAssign<&Self> for Stats {
         }
         for (key, count) in &other.faults_by_key {
             let sum = self.faults_by_key.entry(key).or_default();
+            sum.due += count.due;
+            sum.skipped += count.skipped;
+        }
+        for (fault, count) in &other.required_faults {
+            let sum = self.required_faults.entry(fault.clone()).or_default();
             sum.due += count.due;
             sum.skipped += count.skipped;
         }

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use lictor_sim::plan::DEFAULT_RAFT_MULTIPLIER;
 use serde_json::{Value, json};
 
-use crate::plan::{MAX_CLIENT_AGENTS, Plan, Scenario};
-use crate::report::{Failure, Report};
+use crate::plan::{MAX_CLIENT_AGENTS, Plan, PlanFile, RequiredFault, Scenario};
+use crate::report::{Failure, Report, Totals};
 use crate::seed_options::quoted;
 use crate::user_config::UserConfigs;
 
@@ -40,7 +41,7 @@ pub(super) struct SourceArgs {
 pub(super) struct CaseArgs {
     /// Seed from which to generate the plan. With `--plan`, it is optional and replaces the file's seed
     #[arg(long, required_unless_present = "plan")]
-    seed: Option<u64>,
+    pub(super) seed: Option<u64>,
     #[command(flatten)]
     pub(super) source: SourceArgs,
 }
@@ -49,6 +50,8 @@ pub(super) struct CaseArgs {
 pub(super) struct Source {
     origin: Origin,
     pub(super) configs: UserConfigs,
+    /// The faults that must strike for a pass.
+    required: Vec<RequiredFault>,
     /// The options that select `configs`, each with a leading space.
     config_options: String,
 }
@@ -72,12 +75,15 @@ pub(super) struct Case {
 impl SourceArgs {
     /// Reads the files that the options name, and says what the simulation changes in the configuration.
     pub(super) fn load(&self) -> Result<Source, String> {
-        let origin = match &self.plan {
-            Some(path) => Origin::File(path.clone(), Box::new(Plan::load(path)?)),
+        let (origin, required) = match &self.plan {
+            Some(path) => {
+                let PlanFile { plan, required } = PlanFile::load(path)?;
+                (Origin::File(path.clone(), Box::new(plan)), required)
+            }
             None => {
                 let mut scenario = self.scenario.unwrap_or(Scenario::MIXED);
                 scenario.has_acl |= self.acl;
-                Origin::Scenario(scenario, self.agents.map(usize::from))
+                (Origin::Scenario(scenario, self.agents.map(usize::from)), Vec::new())
             }
         };
         let (configs, changes) = UserConfigs::load(&self.config, &self.client_config)?;
@@ -90,7 +96,7 @@ impl SourceArgs {
 
         let servers = self.config.iter().map(|path| format!(" --config {}", quoted(path)));
         let clients = self.client_config.iter().map(|path| format!(" --client-config {}", quoted(path)));
-        Ok(Source { origin, configs, config_options: servers.chain(clients).collect() })
+        Ok(Source { origin, configs, required, config_options: servers.chain(clients).collect() })
     }
 }
 
@@ -110,6 +116,12 @@ impl Source {
 
     pub(super) const fn is_file(&self) -> bool {
         matches!(self.origin, Origin::File(..))
+    }
+
+    /// Returns the labels of the required faults that have not struck in the runs with these totals.
+    pub(super) fn untested_faults(&self, totals: &Totals) -> Vec<String> {
+        let untested = self.required.iter().filter(|fault| !totals.struck_faults.contains(&fault.number));
+        untested.map(|fault| fault.label.clone()).collect()
     }
 
     fn plan_options(&self) -> String {
@@ -156,6 +168,12 @@ impl Case {
             config_options: self.config_options.clone(),
             stem: self.stem.clone(),
         }
+    }
+
+    /// Returns the `performance.raft_multiplier` of the servers. The plan overrides their files, and those the default.
+    pub(super) fn raft_multiplier(&self) -> u32 {
+        let in_plan = self.plan.settings.raft_multiplier().or(self.plan.raft_multiplier);
+        in_plan.or(self.configs.raft_multiplier).unwrap_or(DEFAULT_RAFT_MULTIPLIER)
     }
 
     /// Returns the command that applies `subcommand` to this case.

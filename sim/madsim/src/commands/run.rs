@@ -9,6 +9,7 @@ use serde_json::json;
 use super::case::CaseArgs;
 use crate::job::{self, Stopped};
 use crate::report::{Event, count};
+use crate::seed_options::{UNTESTABLE, untested};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -59,9 +60,11 @@ impl Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
-    let case = args.case.case()?;
+    let source = args.case.source.load()?;
+    let case = source.case(args.case.seed);
     let verbosity = args.verbosity(case.plan.agents())?;
     tell!(args.json, "{}", case.plan.summary());
+    tell!(args.json, "timing      raft multiplier {}", case.raft_multiplier());
     let begin = Instant::now();
     let run = if args.check_determinism { job::run_twice } else { job::run };
     let report = run(&case.plan, &case.configs, verbosity)?;
@@ -84,9 +87,16 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     }
     tell!(args.json, "trace       {}", report.trace);
 
+    let problem = untested(&source.untested_faults(totals), &case.command("run"));
+    let verdict = match (&report.failure, &problem) {
+        (Some(_), _) => "failed",
+        (None, Some(_)) => "untestable",
+        (None, None) => "passed",
+    };
     if args.json {
         let mut result = totals.to_json();
-        result["verdict"] = json!(if report.failure.is_some() { "failed" } else { "passed" });
+        result["verdict"] = json!(verdict);
+        result["raft_multiplier"] = json!(case.raft_multiplier());
         result["seed"] = json!(case.plan.seed);
         result["figures"] = json!(totals.figures);
         result["trace"] = json!(report.trace);
@@ -98,6 +108,10 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
         case.print_failure(&report);
         return Ok(ExitCode::FAILURE);
     }
-    tell!(args.json, "passed");
+    tell!(args.json, "{verdict}");
+    if let Some(problem) = problem {
+        complain!("error: {problem}");
+        return Ok(ExitCode::from(UNTESTABLE));
+    }
     Ok(ExitCode::SUCCESS)
 }

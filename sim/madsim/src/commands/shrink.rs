@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use lictor_sim::plan::Zones;
+
 use super::case::{Case, CaseArgs};
 use super::jobs;
 use crate::job::{self, Stopped};
@@ -149,7 +151,7 @@ fn fewer_workloads(plan: &Plan) -> Vec<Plan> {
     plan.workloads.iter().rev().map(|gone| changed(plan, |plan| plan.workloads.retain(|own| own != gone))).collect()
 }
 
-/// Returns the settings to their defaults, and removes a client agent.
+/// Returns the settings to their defaults, and removes the zones or a client agent.
 fn plainer_agents(plan: &Plan) -> Vec<Plan> {
     let changes: [fn(&mut Driver); 9] = [
         |driver| *driver = Driver::default(),
@@ -163,10 +165,15 @@ fn plainer_agents(plan: &Plan) -> Vec<Plan> {
         |driver| driver.memory_mib = Driver::default().memory_mib,
     ];
     let mut plans: Vec<Plan> = changes.iter().map(|change| changed(plan, |plan| change(&mut plan.driver))).collect();
+    plans.push(changed(plan, |plan| plan.zones = Zones::default()));
+    plans.push(changed(plan, |plan| plan.zones = plan.zones.clone().with_rtt(Duration::ZERO)));
     if plan.client_agents > 0 {
-        plans.push(changed(plan, |plan| plan.client_agents -= 1));
+        plans.push(changed(plan, |plan| {
+            plan.client_agents -= 1;
+            plan.zones.remove_hosts(plan.agents()..plan.agents() + 1);
+        }));
     }
-    // A fault may name the removed agent, or need it.
+    // A fault may name a removed agent or zone, or need it.
     plans.retain(|candidate| candidate != plan && Plan::from_json(&candidate.to_json()).is_ok());
     plans
 }

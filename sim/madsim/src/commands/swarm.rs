@@ -16,7 +16,9 @@ use super::case::{Source, SourceArgs};
 use super::{INTERRUPTED, jobs, shrink};
 use crate::job::{self, Stopped};
 use crate::report::{Report, Totals, count};
-use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
+use crate::seed_options::{
+    OPEN_END, Shard, UNTESTABLE, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure, untested,
+};
 
 /// The duration of a swarm without `--seeds` and `--for`.
 const DEFAULT_TIME: Duration = Duration::from_secs(30);
@@ -91,6 +93,7 @@ impl Results {
         let mut fields = self.totals.to_json();
         fields["name"] = json!(source.name());
         fields["seeds"] = json!(self.runs);
+        fields["raft_multiplier"] = json!(source.is_file().then(|| source.case(None).raft_multiplier()));
         let outages = self.figures.outages();
         fields["median_outage_seconds"] = json!(outages.map(|outages| outages.median.as_secs_f64()));
         fields["worst_seed"] = json!(outages.map(|outages| outages.worst_seed));
@@ -119,19 +122,26 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     let failed: Vec<String> = results.failures.keys().map(u64::to_string).collect();
     let problem =
         (!failed.is_empty()).then(|| format!("{} failed; failing seeds: {}", failed.len(), failed.join(", ")));
-    let (verdict, status) = match (&problem, &results.stopped) {
-        (Some(_), _) => ("failed", ExitCode::FAILURE),
-        (None, Some(_)) => ("interrupted", ExitCode::from(INTERRUPTED)),
-        (None, None) => ("passed", ExitCode::SUCCESS),
+    let untested = untested(&source.untested_faults(&results.totals), &source.case(Some(seeds.start)).command("run"));
+    let (verdict, status) = match (&problem, &results.stopped, &untested) {
+        (Some(_), ..) => ("failed", ExitCode::FAILURE),
+        (None, Some(_), _) => ("interrupted", ExitCode::from(INTERRUPTED)),
+        (None, None, Some(_)) => ("untestable", ExitCode::from(UNTESTABLE)),
+        (None, None, None) => ("passed", ExitCode::SUCCESS),
     };
+    let untested = untested.filter(|_| verdict == "untestable");
     tell!(args.json, "{}", problem.as_deref().unwrap_or(verdict));
     print_totals(args, &source, &results, seeds.start);
+    if let Some(untested) = &untested {
+        complain!("error: {untested}");
+    }
     if args.verbose {
         let speed = results.totals.simulated.as_secs_f64() / begin.elapsed().as_secs_f64();
         tell!(args.json, "{}\nspeed       {speed:.0} simulated seconds per second", results.totals.counter_lines());
     }
     if args.json {
-        let problems: Vec<String> = problem.iter().map(|problem| format!("{}: {problem}", source.name())).collect();
+        let problems: Vec<String> =
+            problem.iter().chain(&untested).map(|problem| format!("{}: {problem}", source.name())).collect();
         let mut result = json!({ "verdict": verdict, "problems": problems, "swarms": [results.to_json(&source)] });
         crate::revision::add_to(&mut result);
         say!("{result:#}");
@@ -191,6 +201,7 @@ fn print_totals(args: &Args, source: &Source, results: &Results, first: u64) {
     let steps = if step > 1 { format!(" in steps of {step}") } else { String::new() };
     complain!("{}: {} ({seeds:?}{steps}), {}", source.name(), count(results.runs, "seed"), results.totals.amounts());
     if source.is_file() {
+        complain!("timing:  raft multiplier {}", source.case(None).raft_multiplier());
         complain!("clients: {}", results.totals.losses());
         for (label, text) in results.figures.lines() {
             complain!("{label}:{:1$}{text}", "", 8 - label.len());

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lictor_sim::fault::Target;
 use lictor_sim::fault::network::Cut;
+use lictor_sim::plan::Zones;
 
 use super::file::{DEFAULT_RECOVERY, MAX_CLIENTS};
 use super::{Driver, Fault, Kind, Plan, Scenario, Workload};
@@ -35,6 +36,7 @@ impl Plan {
             seed,
             servers: random.pick(&[1, 3, 3, 3, 3, 5]),
             client_agents: client_agents.unwrap_or(random.pick(&[0, 1, 1, 2])),
+            zones: Zones::default(),
             raft_multiplier: Some(random.pick(&[2, 5, 5])),
             clients: random.within(2..=4),
             keys: random.within(1..=4),

@@ -114,7 +114,7 @@ impl Fault {
 
         // That parser would suggest faults that this program lacks.
         if !SHARED.iter().any(|key| entry.get(key).is_some()) && entry.get("fault").is_none() {
-            let is_common = |key: &&str| ["at", "at_ms", "for", "comment"].contains(key);
+            let is_common = |key: &&str| ["at", "at_ms", "for", "comment", "optional"].contains(key);
             let unknown = entry.fields()?.into_iter().map(|(key, _)| key).find(|key| !is_common(key));
             return Err(
                 unknown.map_or_else(|| entry.error(format!("the entry names no fault: add one of {all}")), lacks)
@@ -152,8 +152,8 @@ impl Fault {
 
     fn read_own(entry: &Node<'_>, key: &str, kind: Constructor, hosts: &lictor_sim::Plan) -> Result<Self, String> {
         let lasts = key != "reload";
-        let known = [key, "at", "comment", "for"];
-        let known = if lasts { &known[..] } else { &known[..3] };
+        let known = [key, "at", "comment", "optional", "for"];
+        let known = if lasts { &known[..] } else { &known[..4] };
         if let Some((unknown, _)) = entry.fields()?.iter().find(|(field, _)| !known.contains(field)) {
             return Err(entry.unknown_key(unknown, known));
         }
@@ -231,7 +231,7 @@ impl Kind {
         }
     }
 
-    /// Returns the one host that the fault hits, if it has one.
+    /// Returns the host or the zone that the fault hits, if it has one.
     pub(crate) const fn target(&self) -> Option<Target> {
         match *self {
             Self::Crash(target)

@@ -9,6 +9,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub(crate) use fault::{Fault, Kind};
+pub(crate) use file::{PlanFile, RequiredFault};
+use lictor_sim::plan::Zones;
 use serde::{Deserialize, Serialize};
 
 use crate::report::count;
@@ -23,6 +25,7 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) servers: usize,
     pub(crate) client_agents: usize,
+    pub(crate) zones: Zones,
     /// The agents' `performance.raft_multiplier`. If it is `None`, their configuration decides.
     pub(crate) raft_multiplier: Option<u32>,
     /// The number of clients of the workload `keys`, and the number of their keys.
@@ -174,7 +177,11 @@ impl Plan {
             (self.workloads.len(), "workload"),
             (self.faults.len(), "fault"),
         ];
-        let amounts = amounts.map(|(number, noun)| count(number as u64, noun)).join(", ");
+        let mut amounts = amounts.map(|(number, noun)| count(number as u64, noun)).to_vec();
+        if !self.zones.is_empty() {
+            amounts.insert(2, count(self.zones.names().len() as u64, "zone"));
+        }
+        let amounts = amounts.join(", ");
         format!("{amounts} in {}", lictor_core::duration::format(self.duration))
     }
 

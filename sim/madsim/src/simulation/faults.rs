@@ -8,6 +8,7 @@ use lictor_machine::time::{elapsed, sleep};
 use lictor_machine::{Shortage, net};
 use lictor_sim::fault::Target;
 use lictor_sim::fault::network::Cut;
+use lictor_sim::plan::Zone;
 
 use super::agent::Agent;
 use super::lifecycle::{POLL, RELOAD, RESTART, STOP, end_by_signal, keep_down};
@@ -27,25 +28,42 @@ pub(super) async fn inject(run: Rc<Run>, number: usize) {
     let fault = &run.plan.faults[number];
     let random = &mut Random::new(run.plan.seed, &format!("fault {}", fault.at.as_millis()));
     sleep(fault.at).await;
-    let agent = match fault.kind.target() {
-        Some(target) => Some(resolve(&run, target, &fault.kind, random).await),
-        None => None,
+    let mut targets = match fault.kind.target() {
+        Some(Target::Zone(zone)) => resolve_zone(&run, zone, &fault.kind, random).await,
+        Some(target) => vec![resolve(&run, target, &fault.kind, random).await],
+        None => run.agents.iter().collect(),
     };
 
-    let name = agent.map_or("", |agent| &agent.name);
-    let affected = agent.map_or(&run.agents[..], std::slice::from_ref);
-    if let Some(obstacle) = affected.iter().find_map(|agent| obstacle(&fault.kind, agent)) {
+    // A zone's fault strikes the agents that it can affect. Any other fault needs all of its agents.
+    let zone = run.plan.zones.of(targets[0].number).filter(|_| matches!(fault.kind.target(), Some(Target::Zone(_))));
+    let name = if zone.is_none() && fault.kind.target().is_some() { &targets[0].name } else { "" };
+    let first_obstacle = targets.iter().find_map(|agent| obstacle(&fault.kind, agent));
+    targets.retain(|agent| obstacle(&fault.kind, agent).is_none());
+    if let Some(obstacle) = first_obstacle.filter(|_| zone.is_none() || targets.is_empty()) {
         run.recorder.note(name, format_args!("fault {fault} is skipped, because {obstacle}"));
         return run.recorder.update(|totals| totals.skipped_faults += 1);
     }
-    run.recorder.note(name, format_args!("fault {fault}"));
-    run.recorder.update(|totals| totals.faults += 1);
+    let victims = zone.map_or_default(|zone| {
+        let names: Vec<&str> = targets.iter().map(|agent| agent.name.as_str()).collect();
+        format!(" strikes zone {zone}: {}", names.join(" "))
+    });
+    run.recorder.note(name, format_args!("fault {fault}{victims}"));
+    run.recorder.update(|totals| {
+        totals.faults += 1;
+        totals.struck_faults.insert(number);
+    });
     run.recorder.count(format_args!("fault {}", fault.kind.key()));
 
     let length = fault.length.min(run.plan.duration - fault.at);
-    match agent {
-        Some(agent) if !matches!(fault.kind, Kind::Partition(_)) => hit_agent(&run, fault, agent, length, random).await,
-        _ => hit_cluster(&run, fault, agent, length, random).await,
+    match (&fault.kind, zone) {
+        (kind, _) if kind.target().is_none() => hit_cluster(&run, fault, &[], length, random).await,
+        (Kind::Partition(_), _) => hit_cluster(&run, fault, &targets, length, random).await,
+        (_, None) => hit_agent(&run, fault, targets[0], length, random).await,
+        (_, Some(_)) => {
+            let mut randoms: Vec<Random> = targets.iter().map(|_| random.fork()).collect();
+            let hits = targets.iter().zip(&mut randoms);
+            join_all(hits.map(|(agent, random)| hit_agent(&run, fault, agent, length, random))).await;
+        }
     }
 }
 
@@ -77,11 +95,13 @@ fn obstacle(kind: &Kind, agent: &Agent) -> Option<&'static str> {
 async fn resolve<'a>(run: &'a Rc<Run>, target: Target, kind: &Kind, random: &mut Random) -> &'a Agent {
     let leader = match target {
         Target::Host(number) => return &run.agents[number],
-        Target::Leader | Target::Follower => operator::find_leader(run).await,
+        Target::Leader | Target::Follower | Target::FollowingServer => operator::find_leader(run).await,
+        Target::Zone(_) => unreachable!("a zone should be resolved to all of its agents"),
     };
     let has_role = |agent: &&Agent| match (target, leader) {
         (Target::Leader, Some(leader)) => agent.number == leader,
         (Target::Leader, None) => agent.is_server,
+        (Target::FollowingServer, _) => agent.is_server && Some(agent.number) != leader,
         _ => Some(agent.number) != leader || run.agents.len() == 1,
     };
     let all: Vec<&Agent> = run.agents.iter().filter(has_role).collect();
@@ -93,6 +113,20 @@ async fn resolve<'a>(run: &'a Rc<Run>, target: Target, kind: &Kind, random: &mut
     let least = all.iter().map(|agent| disturbance(agent)).min();
     let best: Vec<&Agent> = all.into_iter().filter(|agent| Some(disturbance(agent)) == least).collect();
     random.pick(&best)
+}
+
+/// Returns the agents of the zone that `zone` names now.
+async fn resolve_zone<'a>(run: &'a Rc<Run>, zone: Zone, kind: &Kind, random: &mut Random) -> Vec<&'a Agent> {
+    let leader = match zone {
+        Zone::Named(_) => 0,
+        Zone::Leader | Zone::Follower => resolve(run, Target::Leader, kind, random).await.number,
+    };
+    let is_disturbed = |number: usize| {
+        let agent = &run.agents[number];
+        !agent.host.is_running() || agent.pauses.is_active() || agent.isolations.is_active()
+    };
+    let zone = random.pick(&run.plan.zones.candidates(zone, leader, run.plan.servers, is_disturbed));
+    run.plan.zones.hosts(zone).into_iter().map(|number| &run.agents[number]).collect()
 }
 
 async fn hit_agent(run: &Rc<Run>, fault: &Fault, agent: &Agent, length: Duration, random: &mut Random) {
@@ -143,7 +177,7 @@ async fn disturb_agent(run: &Run, kind: &Kind, agent: &Agent, length: Duration, 
     }
 }
 
-async fn hit_cluster(run: &Run, fault: &Fault, target: Option<&Agent>, length: Duration, random: &mut Random) {
+async fn hit_cluster(run: &Run, fault: &Fault, targets: &[&Agent], length: Duration, random: &mut Random) {
     let _disturbance = run.calm.disturb();
     match &fault.kind {
         Kind::PowerLoss => {
@@ -159,9 +193,10 @@ async fn hit_cluster(run: &Run, fault: &Fault, target: Option<&Agent>, length: D
             });
         }
         Kind::Partition(cut) => {
-            let _isolation = target.map(|agent| agent.isolations.begin());
+            let _isolations: Vec<_> = targets.iter().map(|agent| agent.isolations.begin()).collect();
             let pairs = run.agents.iter().flat_map(|from| run.agents.iter().map(move |to| (from, to)));
-            let is_cut = |(from, to): &(&Agent, &Agent)| from.number != to.number && blocks(run, cut, target, from, to);
+            let is_cut =
+                |(from, to): &(&Agent, &Agent)| from.number != to.number && blocks(run, cut, targets, from, to);
             let links: Vec<_> = pairs.filter(is_cut).collect();
             links.iter().for_each(|(from, to)| net::cut(from.host, to.host));
             sleep(length).await;
@@ -171,17 +206,17 @@ async fn hit_cluster(run: &Run, fault: &Fault, target: Option<&Agent>, length: D
     }
 }
 
-/// Returns whether a partition drops the packets from one agent to another. `target` is the agent that it names.
-fn blocks(run: &Run, cut: &Cut, target: Option<&Agent>, from: &Agent, to: &Agent) -> bool {
+/// Returns whether a partition drops the packets from one agent to another. `targets` are the agents that it names.
+fn blocks(run: &Run, cut: &Cut, targets: &[&Agent], from: &Agent, to: &Agent) -> bool {
     let count = run.agents.len();
     let is_hit = |agent: &Agent| match cut {
         Cut::Halves(side) | Cut::OneWay(side) => side.contains(&agent.number),
-        _ => target.is_some_and(|target| target.number == agent.number),
+        _ => targets.iter().any(|target| target.number == agent.number),
     };
     match cut {
         Cut::Halves(_) | Cut::Alone(_) => is_hit(from) != is_hit(to),
         Cut::OneWay(_) | Cut::Mute(_) => is_hit(from) && !is_hit(to),
-        Cut::Deaf(_) => is_hit(to),
+        Cut::Deaf(_) => !is_hit(from) && is_hit(to),
         Cut::Bridge(bridge) => {
             let is_low = |agent: &Agent| agent.number - usize::from(agent.number > *bridge) < (count - 1) / 2;
             from.number != *bridge && to.number != *bridge && is_low(from) != is_low(to)

@@ -80,6 +80,12 @@ impl Run {
         };
         for agent in &run.agents {
             settings::install(&run, agent, &authority).expect("the run's directory should be writable");
+            for other in &run.agents[..agent.number] {
+                let delay = run.plan.zones.delay(agent.number, other.number);
+                if !delay.is_zero() {
+                    net::set_delay(agent.host, other.host, delay);
+                }
+            }
         }
         run.change_losses(|_| {});
         run

@@ -32,6 +32,8 @@ pub(crate) struct UserConfigs {
     pub(crate) servers: Vec<ConfigFile>,
     pub(crate) client_agents: Vec<ConfigFile>,
     pub(crate) features: Features,
+    /// The `performance.raft_multiplier` in the servers' files.
+    pub(crate) raft_multiplier: Option<u32>,
 }
 
 /// One file, converted to JSON.
@@ -80,6 +82,9 @@ impl UserConfigs {
             }
             files.extend(rewriter.stand_in_for_enrollment());
             rewriter.add_features(&mut configs.features);
+            if option == "--config" {
+                configs.raft_multiplier = rewriter.raft_multiplier();
+            }
             for (change, names) in rewriter.changes {
                 lines.push(format!("{option}: {change}: {}", Vec::from_iter(names).join(", ")));
             }
@@ -241,6 +246,15 @@ impl Rewriter {
             settings["acl"] = json!({ "default_policy": "deny" });
         }
         Some(ConfigFile { name: "enrollment".to_owned(), json: settings.to_string() })
+    }
+
+    fn raft_multiplier(&self) -> Option<u32> {
+        let multiplier = match self.values.get("performance.raft_multiplier")? {
+            Tree::Number(number) => number.as_i64()?.try_into().ok(),
+            Tree::Text(text) => text.parse().ok(),
+            _ => None,
+        };
+        multiplier.filter(|multiplier| *multiplier > 0)
     }
 
     fn add_features(&self, features: &mut Features) {

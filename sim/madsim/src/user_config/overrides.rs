@@ -49,6 +49,15 @@ impl Overrides {
         self.0.iter().map(|(name, value)| nested(name, value.clone()))
     }
 
+    /// Returns `performance.raft_multiplier`, if it is set.
+    pub(crate) fn raft_multiplier(&self) -> Option<u32> {
+        let mut rewriter = Rewriter::default();
+        for tree in self.objects().filter_map(|object| serde_json::from_value(object).ok()) {
+            rewriter.remember(&tree, "");
+        }
+        rewriter.raft_multiplier()
+    }
+
     /// Returns `acl.enabled`, if it is set. The simulated clients need tokens with it.
     pub(crate) fn has_acl(&self) -> Option<bool> {
         self.objects().find_map(|object| object.pointer("/acl/enabled")?.as_bool())

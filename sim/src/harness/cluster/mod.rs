@@ -476,8 +476,7 @@ fn plan(seed: u64) -> Plan {
         damage_ppm: 0,
     };
     Plan {
-        // This is the default in an agent's configuration.
-        raft_multiplier: 5,
+        raft_multiplier: crate::world::kernel::plan::DEFAULT_RAFT_MULTIPLIER,
         hosts: vec![host; MAX_HOSTS as usize],
         network,
         clients: Vec::new(),

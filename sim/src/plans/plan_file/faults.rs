@@ -10,7 +10,7 @@ use crate::world::fault::effect;
 use crate::world::fault::network::Partition;
 use crate::world::fault::spelling::{self, DURATIONS, ISOLATE, ISOLATION};
 use crate::world::fault::{Kind, ScheduledFault, Target, kinds};
-use crate::world::kernel::plan::{Cut, Plan};
+use crate::world::kernel::plan::{Cut, Plan, Zone};
 
 /// The default start time of a fault, used if the `at` field is missing. The cluster has elected its first leader by
 /// then.
@@ -20,9 +20,9 @@ const DEFAULT_AT_MS: u64 = 2_000;
 const MAX_SERIES_MS: u64 = 600_000;
 
 /// The keys that every fault may have.
-const COMMON: [&str; 5] = ["at", "at_ms", "for", "in", "comment"];
+const COMMON: [&str; 6] = ["at", "at_ms", "for", "in", "comment", "optional"];
 
-const ROLES: [&str; 2] = ["leader", "follower"];
+const ROLES: [&str; 3] = ["leader", "follower", "following_server"];
 
 /// The partition shapes that take no hosts.
 const PLAIN_CUTS: [&str; 2] = ["ring", "clients"];
@@ -95,6 +95,7 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan, origin: Origin) -> Result<Entr
         return Ok(Entry::Cuts(cuts));
     }
     let datacenter = reader.datacenter.unwrap_or(0);
+    fault.check_zone(&plans[datacenter].zones).map_err(|why| entry.error(why))?;
     effect::check_needs(kind, plans[datacenter]).map_err(|why| entry.error(why))?;
     // The simulator can generate and save faults that have no effect.
     if wrapper.is_none() && origin == Origin::HandWritten {
@@ -114,15 +115,27 @@ pub fn read_fault(entry: &Node<'_>, plan: &Plan) -> Result<ScheduledFault, Strin
     }
 }
 
-/// Reads a host of `plan`, or a role.
+/// Returns whether an entry allows its fault to be skipped.
 ///
 /// # Errors
-/// Fails if the value names neither.
+/// Fails if its field `optional` is not a boolean.
+pub fn is_optional(entry: &Node<'_>) -> Result<bool, String> {
+    entry.get("optional").map_or(Ok(false), |node| node.value.as_bool().ok_or_else(|| node.expected("true or false")))
+}
+
+/// Reads a host or a zone of `plan`, or a role.
+///
+/// # Errors
+/// Fails if the value names none of them.
 pub fn read_target(node: &Node<'_>, plan: &Plan) -> Result<Target, String> {
     let sizes = vec![plan.hosts.len()];
     let mut reader =
         Reader { kind: &Partition::KIND, sizes, datacenter: None, settings: Map::new(), given: Vec::new() };
-    Target::deserialize(reader.target(node, &ROLES)?).map_err(|why| node.error(why))
+    match Target::deserialize(reader.target(node, &ROLES)?).map_err(|why| node.error(why))? {
+        Target::Zone(zone) => plan.zones.check_target(zone).map(|()| Target::Zone(zone)).map_err(|why| node.error(why)),
+        Target::FollowingServer if plan.servers() == 1 => Err(node.error("a single server has no follower")),
+        target => Ok(target),
+    }
 }
 
 /// Returns the end time of a fault, in milliseconds.
@@ -207,6 +220,9 @@ impl Reader {
         };
         match (node.value, key) {
             (Value::Bool(true), _) => Ok(()),
+            (Value::Object(fields), Some(key @ ("target" | "cut"))) if fields.contains_key("zone") => {
+                self.set(key, node)
+            }
             (Value::Object(fields), _) if fields.len() != 1 || !fields.keys().any(is_subject) => {
                 node.fields()?.iter().try_for_each(|(key, field)| self.field(node, key, field))
             }
@@ -302,8 +318,15 @@ impl Reader {
         }
     }
 
-    /// Reads a host or a role.
+    /// Reads a host, a zone or a role.
     fn target(&mut self, node: &Node<'_>, words: &[&str]) -> Result<Value, String> {
+        if let Some(zone) = node.get("zone") {
+            zone.string(r#"a zone, such as "a", "leader" or "follower""#)?;
+            if node.fields()?.len() > 1 {
+                return Err(node.expected(r#"only the zone, as in {"zone": "a"}"#));
+            }
+            return Ok(json!({ "zone": Zone::deserialize(zone.value).map_err(|why| zone.error(why))? }));
+        }
         if let Some(host) = node.get("host") {
             return Ok(json!({ "host": self.host(&host, &[])? }));
         }
@@ -325,7 +348,7 @@ impl Reader {
                 Ok(json!({ "alone": items[0] }))
             }
             Value::Array(_) => Ok(json!({ "halves": self.hosts(node)? })),
-            Value::Object(fields) if fields.len() == 1 => {
+            Value::Object(fields) if fields.len() == 1 && !fields.contains_key("zone") => {
                 let (shape, inner) = node.fields()?.remove(0);
                 let value = match shape {
                     "halves" | "one_way" => json!(self.hosts(&inner)?),
@@ -338,7 +361,7 @@ impl Reader {
                 };
                 Ok(json!({ shape: value }))
             }
-            _ => Ok(json!({ "alone": self.target(node, &[ROLES, PLAIN_CUTS].concat())? })),
+            _ => Ok(json!({ "alone": self.target(node, &[&ROLES[..], &PLAIN_CUTS].concat())? })),
         }
     }
 }

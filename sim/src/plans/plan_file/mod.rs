@@ -9,6 +9,7 @@
 //! | `node.rs` | JSON values with their path in the file, and error messages about them |
 //! | `overlay.rs` | merging fields with their defaults |
 //! | `faults.rs` | the short form of faults |
+//! | `zones.rs` | the zones, and the latency between them |
 //! | `saved.rs` | complete plans in the spelling of hand-written ones |
 //! | `legacy.rs` | the names of releases before 0.5.0 |
 //! | `template.rs` | one file with different seeds |
@@ -16,11 +17,12 @@
 pub(crate) mod faults;
 mod legacy;
 pub(crate) mod node;
-mod overlay;
+pub(crate) mod overlay;
 mod saved;
 pub(crate) mod template;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -42,6 +44,7 @@ use crate::world::kernel::plan::{
     ACCESS_KEY, ClientPlan, DatacenterPlan, EXACT_FAULTS, HostPlan, LimitsPlan, MAX_HOSTS, MAX_OUTAGE, NetworkPlan,
     Plan, PoolPlan, ScenarioName, SnapshotPlan, WITH_ACCESS_CONTROL, WanPlan,
 };
+use crate::world::kernel::zones::{ZONE_RTT, ZONES, Zones};
 use node::{Document, Node, duration, suggest};
 use overlay::Overlay;
 
@@ -56,8 +59,8 @@ const REQUIRED: [&str; 10] =
     ["seed", "scenario", "raft_multiplier", "hosts", "network", "clients", "keys", "trouble_ms", "calm_ms", "troubles"];
 
 /// The optional fields of a complete plan, other than the workloads.
-const OPTIONAL: [&str; 8] =
-    ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan", MAX_OUTAGE, EXACT_FAULTS];
+const OPTIONAL: [&str; 10] =
+    ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan", MAX_OUTAGE, EXACT_FAULTS, ZONES, ZONE_RTT];
 
 /// The field that marks a plan as complete.
 const COMPLETE: &str = "complete";
@@ -75,6 +78,9 @@ struct Complete {
     raft_multiplier: u32,
     hosts: Vec<HostPlan>,
     network: NetworkPlan,
+    /// [`add_zones`] reads this field.
+    #[serde(skip)]
+    zones: Zones,
     clients: Vec<ClientPlan>,
     keys: usize,
     #[serde(rename = "trouble_ms")]
@@ -250,17 +256,27 @@ fn read_fields(root: &Node<'_>) -> Result<Plan, String> {
     // the error with its path.
     if is_complete
         && !SHORT.iter().any(|key| fields.contains_key(*key))
-        && let Ok(plan) = Complete::deserialize(root.value)
+        && let Ok(mut plan) = Complete::deserialize(root.value)
     {
+        add_zones(root, &mut plan)?;
         return Ok(plan);
     }
     check_keys(root, is_complete)?;
     let outline = read_outline(root, is_complete)?;
     let document = Overlay::new(&outline).plan(root, is_complete)?;
     let mut plan = Complete::deserialize(&document).map_err(|why| node::with_suggestion(&why.to_string()))?;
+    add_zones(root, &mut plan)?;
     check(&plan)?;
     add_faults(root, &mut plan, is_complete)?;
     Ok(plan)
+}
+
+/// Reads the zones, whose fields serde has taken for the settings of workloads.
+fn add_zones(root: &Node<'_>, plan: &mut Plan) -> Result<(), String> {
+    plan.workloads.remove(ZONES);
+    plan.workloads.remove(ZONE_RTT);
+    plan.zones = zones::read(root, plan.hosts.len())?;
+    Ok(())
 }
 
 /// Rejects unknown top-level keys. In a complete plan, an unknown key is tolerated if its value is `null`. This keeps
@@ -380,7 +396,12 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
     let mut entries = Vec::new();
     for list in ["troubles", "faults"].into_iter().filter_map(|key| root.get(key)) {
         for node in list.items("a list of faults")? {
-            entries.push((node.path.clone(), faults::read(&node, plan, faults::Origin::HandWritten)?));
+            let mut entry = faults::read(&node, plan, faults::Origin::HandWritten)?;
+            let is_required = !faults::is_optional(&node)? && !is_complete;
+            if let faults::Entry::Fault { fault, .. } = &mut entry {
+                fault.required_as = is_required.then(|| node.path.clone());
+            }
+            entries.push((node.path.clone(), entry));
         }
     }
     // The JSON path, datacenter, start time and end time of each fault.

@@ -13,6 +13,7 @@ use crate::plans::scenario::Outline;
 use crate::world::event_log::{HostName, datacenter_name, name};
 use crate::world::fault::spelling::{SECOND, Unit, short_name, without_unit};
 use crate::world::kernel::plan::MAX_OUTAGE;
+use crate::world::kernel::zones::{ZONE_RTT, ZONES};
 
 /// The maximum duration, in nanoseconds.
 const DAY: i128 = 86_400 * SECOND;
@@ -39,6 +40,7 @@ impl Unit {
         let (low, high, limits) = match (self, key) {
             (Self::Time(..), "by_s") => (-36_500 * 86_400, 36_500 * 86_400, "a duration of at most 100 years"),
             (Self::Time(scale, _), _) => (0, DAY / scale, "a duration from 0s to 24h"),
+            (Self::Size(..), _) => (0, u32::MAX.into(), "a size below 4 TiB"),
             (Self::Ppm, "ppm" | "drift_ppm") => (-900_000, 900_000, "a percentage from -90% to 90%"),
             (Self::Ppm, _) => (0, 1_000_000, "a percentage from 0% to 100%"),
         };
@@ -46,6 +48,10 @@ impl Unit {
             _ if node.value.is_number() => return node.integer(low, high),
             Self::Time(scale, unit) => match node.nanos()? {
                 nanos if nanos % scale == 0 => nanos / scale,
+                _ => return Err(node.expected(&format!("a whole number of {unit}"))),
+            },
+            Self::Size(scale, unit) => match bytes(node)? {
+                bytes if bytes % scale == 0 => bytes / scale,
                 _ => return Err(node.expected(&format!("a whole number of {unit}"))),
             },
             Self::Ppm => ppm(node)?,
@@ -56,6 +62,10 @@ impl Unit {
     /// Parses a numeric field that is measured in this unit. If the field is a range, it accepts either `[low, high]`
     /// or a single value, which then sets both ends.
     fn field(self, default: &Value, key: &str, node: &Node<'_>) -> Result<Value, String> {
+        // A list of sizes has one for each host.
+        if matches!(self, Self::Size(..)) && (default.is_array() || default.is_null() && node.value.is_array()) {
+            return node.items("a list")?.iter().map(|item| self.field(&json!(0), key, item)).collect();
+        }
         let is_range = default.is_array() || default.is_null() && node.value.is_array();
         let (low, high) = match node.items("a range").ok().filter(|_| is_range).as_deref() {
             Some([low, high]) => (self.read(key, low)?, self.read(key, high)?),
@@ -75,8 +85,61 @@ impl Unit {
     /// field's name does not state the unit.
     fn require_string(self, node: &Node<'_>) -> Result<(), String> {
         let ends = node.items("a range").unwrap_or_else(|_| vec![node.clone()]);
-        ends.iter().try_for_each(|end| if self == Self::Ppm { ppm(end) } else { end.nanos() }.map(drop))
+        let parse = |end: &Node<'_>| match self {
+            Self::Time(..) => end.nanos(),
+            Self::Size(..) => bytes(end),
+            Self::Ppm => ppm(end),
+        };
+        ends.iter().try_for_each(|end| parse(end).map(drop))
     }
+}
+
+/// Parses a size such as `"512MiB"`, and returns it in bytes.
+fn bytes(node: &Node<'_>) -> Result<i128, String> {
+    let parse = |(unit, shift): (&str, u32)| {
+        let number: u32 = node.value.as_str()?.strip_suffix(unit)?.trim_end().parse().ok()?;
+        Some(i128::from(number) << shift)
+    };
+    let size = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)].into_iter().find_map(parse);
+    size.ok_or_else(|| node.expected("a whole number of KiB, MiB or GiB, such as \"512MiB\""))
+}
+
+/// Reads an object of scalar settings, and merges it with `defaults`. `ranges` limits the numbers, by their full names.
+///
+/// # Errors
+/// Fails if a key is unknown, or if a value has the wrong type or is out of range.
+pub fn read_settings(defaults: &Value, node: &Node<'_>, ranges: &[(&str, i64, i64)]) -> Result<Value, String> {
+    merge_object(&fields_of(defaults.clone()), node, |default, key, field| {
+        let range = ranges.iter().find(|(limited, ..)| *limited == key);
+        let Some(&(_, low, high)) = range else { return scalar(default, key, field) };
+        let Some(unit) = Unit::of(key).filter(|_| !field.value.is_number()) else {
+            return field.integer(low.into(), high.into()).map(|_| field.value.clone());
+        };
+        let value = scalar(default, key, field)?;
+        if value.as_i64().is_some_and(|number| (low..=high).contains(&number)) {
+            return Ok(value);
+        }
+        Err(field.expected(&format!("a value from {} to {}", unit.format(low), unit.format(high))))
+    })
+}
+
+/// Merges an object with its defaults. `read` gets the default, the full name and the value of each field.
+fn merge_object(
+    defaults: &Map<String, Value>,
+    node: &Node<'_>,
+    read: impl Fn(&Value, &str, &Node<'_>) -> Result<Value, String>,
+) -> Result<Value, String> {
+    let mut merged = defaults.clone();
+    for (written, field) in node.fields()? {
+        let key = resolve(defaults, written, &field)?.ok_or_else(|| node.unknown_key(written, &spellings(defaults)))?;
+        if key != written && node.get(&key).is_some() {
+            return Err(field
+                .error(format!("this field is another name for `{key}`, which is also set: remove one of the two")));
+        }
+        let value = read(&defaults[&key], &key, &field)?;
+        merged.insert(key, value);
+    }
+    Ok(Value::Object(merged))
 }
 
 /// Parses a percentage such as `"2.5%"`, and returns it in parts per million.
@@ -217,7 +280,7 @@ impl<'a> Overlay<'a> {
         for (written, node) in root.fields()? {
             let key = match written {
                 "duration" | "recovery" => resolve(plan, written, &node)?.expect("every plan has these fields"),
-                "wan" | "troubles" | "seed" | "scenario" => continue,
+                "wan" | "troubles" | "seed" | "scenario" | ZONES | ZONE_RTT => continue,
                 "hosts" if !is_first || !node.value.is_array() => continue,
                 "datacenter" | MAX_OUTAGE if !is_first => continue,
                 "clients" if node.value.is_number() => continue,
@@ -281,19 +344,7 @@ impl<'a> Overlay<'a> {
     }
 
     fn merge_fields(self, defaults: &Map<String, Value>, node: &Node<'_>) -> Result<Value, String> {
-        let mut merged = defaults.clone();
-        for (written, field) in node.fields()? {
-            let key =
-                resolve(defaults, written, &field)?.ok_or_else(|| node.unknown_key(written, &spellings(defaults)))?;
-            if key != written && node.get(&key).is_some() {
-                return Err(field.error(format!(
-                    "this field is another name for `{key}`, which is also set: remove one of the two"
-                )));
-            }
-            let value = self.merge(&defaults[&key], &key, &field)?;
-            merged.insert(key, value);
-        }
-        Ok(Value::Object(merged))
+        merge_object(defaults, node, |default, key, field| self.merge(default, key, field))
     }
 
     /// Returns the default value of item `number` in the list `key`.

@@ -9,6 +9,7 @@ use super::overlay::{host_name, scalar};
 use super::{COMPLETE, REQUIRED, check, datacenter_mut, datacenters, fields_of, read_fields};
 use crate::world::fault::spelling;
 use crate::world::kernel::plan::{EXACT_FAULTS, GUESTS, MAX_OUTAGE, Plan};
+use crate::world::kernel::zones::{ZONE_RTT, ZONES};
 
 /// The lengths of the phases, each by its key in the file and by its serde name.
 pub(super) const PHASES: [(&str, &str); 2] = [("duration", "trouble_ms"), ("recovery", "calm_ms")];
@@ -17,7 +18,8 @@ pub(super) const PHASES: [(&str, &str); 2] = [("duration", "trouble_ms"), ("reco
 pub(super) const GUEST_TIMES: [(&str, &str); 2] = [("at", "at_ms"), ("for", "ms")];
 
 /// The keys that are written first, in their order.
-const FIRST: [&str; 8] = [COMPLETE, "seed", "scenario", "duration", "recovery", MAX_OUTAGE, EXACT_FAULTS, "faults"];
+const FIRST: [&str; 10] =
+    [COMPLETE, "seed", "scenario", "duration", "recovery", MAX_OUTAGE, EXACT_FAULTS, ZONES, ZONE_RTT, "faults"];
 
 impl Plan {
     /// Returns the text of a complete plan file, which [`Plan::load`] reads back unchanged.

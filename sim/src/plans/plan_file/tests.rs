@@ -324,7 +324,7 @@ fn fault_errors_name_the_path_and_the_remedy() {
         (r#"{"crash": "n1", "duration": "1s"}"#, "faults[0]: unknown key `duration`: did you mean `for`?"),
         (r#"{"crash": "n1", "for": "1s", "down": "2s"}"#, "sets `down_ms` twice"),
         (r#"{"crash": "n4"}"#, "faults[0].crash: there is no host `n4`: the plan has n1 to n3"),
-        (r#"{"crash": "n0"}"#, "unknown host `n0`: expected n1 to n3, leader, follower"),
+        (r#"{"crash": "n0"}"#, "unknown host `n0`: expected n1 to n3, leader, follower, following_server"),
         (r#"{"crash": "node2"}"#, "did you mean `n2`?"),
         (r#"{"crash": "laeder"}"#, "did you mean `leader`?"),
         (r#"{"crash": 1}"#, "faults[0].crash: expected a host"),

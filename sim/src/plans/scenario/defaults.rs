@@ -1,13 +1,19 @@
-//! The defaults of a hand-written plan. The default plan runs a scenario's workloads on a cluster without faults.
+//! The defaults of a hand-written plan. The default plan runs a scenario's workloads on a cluster without faults,
+//! with the timings of an agent that has no configuration.
 
+use lictor_core::config;
+use lictor_core::time::Duration;
 use serde_json::json;
 
 use super::draw_snapshots;
 use crate::traffic::workload::{Cluster, access, kinds, login, recipes, wan_keys};
+use crate::world::kernel::host::address;
 use crate::world::kernel::plan::{
-    ClientPlan, DatacenterPlan, GUESTS, HostPlan, Mix, NetworkPlan, Plan, PoolPlan, ScenarioName, WanPlan,
+    ClientPlan, DEFAULT_RAFT_MULTIPLIER, DatacenterPlan, GUESTS, HostPlan, Mix, NetworkPlan, Plan, PoolPlan,
+    ScenarioName, WanPlan,
 };
 use crate::world::kernel::rng::{Stream, stream};
+use crate::world::kernel::zones::Zones;
 
 /// The main settings of a hand-written plan. The defaults for all other settings are derived from these.
 #[derive(Clone, Debug)]
@@ -39,7 +45,7 @@ impl Outline {
             servers: 3,
             client_agents: if scenario.has_client_agents() { 2 } else { 0 },
             clients: 3.clamp(scenario.preset.clients.0, scenario.preset.clients.1) as usize,
-            raft_multiplier: scenario.preset.multipliers[0],
+            raft_multiplier: DEFAULT_RAFT_MULTIPLIER,
             fault_ms: 10_000,
             workloads: Vec::new(),
         }
@@ -95,6 +101,8 @@ impl Outline {
         let (agents, election_ms) = (self.servers + self.client_agents, 200 * u64::from(self.raft_multiplier));
         let cluster = Cluster { agents, election_ms, fault_ms: self.fault_ms };
         let registers = scenario.preset.is_pooled || has("registrar") || has("checks") || has("bystanders");
+        let gossip = config::Gossip::new(address(0, 0), "dc1");
+        let millis = |interval: Duration| interval.as_millis() as u64;
         let mut plan = Plan {
             seed,
             scenario: self.scenario,
@@ -120,16 +128,17 @@ impl Outline {
             // With the `operator` workload, the operator adds the servers and gossip is not used.
             pool: (!has("operator")).then(|| PoolPlan {
                 expects: has("bootstrap") || has("enrollment"),
-                retry_ms: 1_000,
-                push_pull_ms: 5_000,
-                reconnect_ms: 3_000,
-                sync_ms: if registers { 10_000 } else { 0 },
+                retry_ms: millis(gossip.retry_interval),
+                push_pull_ms: millis(gossip.options.push_pull_interval),
+                reconnect_ms: millis(gossip.options.reconnect_interval),
+                sync_ms: if registers { millis(config::Local::default().sync_interval) } else { 0 },
                 services: 0,
                 encrypted: has("keyring") || has(wan_keys::KIND.key),
             }),
             limits: None,
             rare_choices: false,
             faults: Vec::new(),
+            zones: Zones::default(),
             exact_faults: false,
             max_outage: None,
             datacenter: (self.datacenters > 1).then_some(DatacenterPlan {

@@ -8,6 +8,7 @@ use crate::traffic::workload::access;
 use crate::world::fault::{self, Frame};
 use crate::world::kernel::plan::{HostPlan, Plan};
 use crate::world::kernel::rng::{Stream, stream};
+use crate::world::kernel::zones::Zones;
 
 /// The `performance.raft_multiplier` for these simulations, which equals the agent's default. It minimizes the number
 /// of heartbeats, so the simulations finish sooner.
@@ -56,6 +57,7 @@ impl Shape {
             // Every election extends all sessions, so bugs in the handling of lost locks may show only in a fault-free
             // cluster.
             faults: if rng.one_in(4) { Vec::new() } else { fault::draw(rng, frame) },
+            zones: Zones::default(),
             exact_faults: false,
             max_outage: None,
             datacenter: None,

@@ -24,6 +24,7 @@ use crate::world::kernel::plan::{
     WITH_ACCESS_CONTROL, WanPlan,
 };
 use crate::world::kernel::rng::{RngExt as _, Stream, stream};
+use crate::world::kernel::zones::Zones;
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 use preset::{ClientAgents, Preset, Scale};
@@ -250,6 +251,7 @@ impl Plan {
             workloads: kinds.map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster))).collect(),
             rare_choices: false,
             faults: if preset.is_storm { fault::storm::draw(rng, frame, None) } else { fault::draw(rng, frame) },
+            zones: Zones::default(),
             exact_faults: false,
             max_outage: None,
             datacenter: None,

@@ -145,8 +145,10 @@ fn slow_cluster(plan: &Plan, options: &Options) -> Option<String> {
         all[servers.len() / 2]
     };
     let (low, high) = plan.network.latency_us;
+    let rtt_from = |leader: usize| of_quorum(&|host| plan.zones.delay(leader, host).as_micros() as u64 * 2);
+    let between_zones = (0..servers.len()).map(rtt_from).min()?;
     let delays = [
-        ("a round trip on the network", low + high + plan.network.jitter_us),
+        ("a round trip on the network", low + high + plan.network.jitter_us + between_zones),
         ("a disk sync", of_quorum(&|host| servers[host].sync_us.0.midpoint(servers[host].sync_us.1))),
         ("a processing step", of_quorum(&|host| servers[host].step_us.0.midpoint(servers[host].step_us.1))),
     ];

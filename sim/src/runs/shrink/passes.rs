@@ -4,18 +4,18 @@
 //! No pass shortens the period after the faults, because the cluster needs that time to recover.
 //!
 //! The passes remove faults, clients, workloads, hosts and partitions between datacenters. They turn off network
-//! noise, background clock drift and rare choices, reset limits and snapshot settings, use fewer keys and kinds of
+//! noise, zones, background clock drift and rare choices, reset limits and snapshot settings, use fewer keys and kinds of
 //! operation, and make faults start and end earlier.
 
 use std::ops::Range;
 
-use lictor_core::time::Instant;
+use lictor_core::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::traffic::guest::GuestFault;
 use crate::traffic::workload::access;
 use crate::world::fault::ScheduledFault;
-use crate::world::kernel::plan::{Mix, OUTAGE_RULE, Plan};
+use crate::world::kernel::plan::{Mix, OUTAGE_RULE, Plan, Zones};
 
 /// A way to make plans smaller.
 pub(super) struct Pass {
@@ -195,6 +195,7 @@ fn fewer_hosts(plan: &Plan, _: u64) -> Vec<Plan> {
 fn without_hosts(plan: &Plan, gone: &Range<usize>) -> Option<Plan> {
     let mut plan = plan.clone();
     plan.hosts.drain(gone.clone());
+    plan.zones.remove_hosts(gone.clone());
     let left = plan.hosts.len();
     let renumber = |host: usize| if host < gone.end { host % left } else { host - gone.len() };
     if left == 0 {
@@ -284,6 +285,8 @@ fn simpler_settings(plan: &Plan, _: u64) -> Vec<Plan> {
         plan,
         &[
             |plan| plan.rare_choices = false,
+            |plan| plan.zones = plan.zones.clone().with_rtt(Duration::ZERO),
+            |plan| plan.zones = Zones::default(),
             |plan| plan.limits = None,
             |plan| plan.snapshots = None,
             |plan| plan.hosts.iter_mut().for_each(|host| host.drift_ppm = 0),

@@ -158,7 +158,7 @@ impl Ambush {
         let trigger = self.moment;
         let after = Duration::from_micros(self.after_us);
         let strike = Box::new(move |world: &mut World, actor| self.strike(world, actor, host.is_some()));
-        world.aims.push(Aim { trigger, host, after, strike, unfired });
+        world.aims.push(Aim { trigger, host, after, strike, unfired, fault: unfired.and(world.acting_fault) });
     }
 
     /// Injects the blow, and waits for the next event. An ambush that follows its victim waits from the end of the blow.

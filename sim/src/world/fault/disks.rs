@@ -42,10 +42,11 @@ impl Fault for SlowDisk {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
-        log_fault!(world, [host], self.ms, "the disk of {} is {} times slower", world.title(host), self.factor);
-        let end = format!("the disk of {} returns to normal speed", name(host));
-        world.impose(vec![host], Burden::SlowSyncs(self.factor), self.ms, end);
+        for host in world.select_all(self, self.target, Reach::lasting(self.ms)) {
+            log_fault!(world, [host], self.ms, "the disk of {} is {} times slower", world.title(host), self.factor);
+            let end = format!("the disk of {} returns to normal speed", name(host));
+            world.impose(vec![host], Burden::SlowSyncs(self.factor), self.ms, end);
+        }
         Ok(())
     }
 }
@@ -72,10 +73,11 @@ impl Fault for SlowFileTasks {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
-        log_fault!(world, [host], self.ms, "file tasks on {} are {} times slower", world.title(host), self.factor);
-        let end = format!("file tasks on {} return to normal speed", name(host));
-        world.impose(vec![host], Burden::SlowJobs(self.factor), self.ms, end);
+        for host in world.select_all(self, self.target, Reach::lasting(self.ms)) {
+            log_fault!(world, [host], self.ms, "file tasks on {} are {} times slower", world.title(host), self.factor);
+            let end = format!("file tasks on {} return to normal speed", name(host));
+            world.impose(vec![host], Burden::SlowJobs(self.factor), self.ms, end);
+        }
         Ok(())
     }
 }
@@ -111,10 +113,11 @@ impl Fault for FullDisk {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
-        log_fault!(world, [host], self.ms, "the disk of {} has only {} bytes free", world.title(host), self.spare);
-        let end = format!("the disk of {} has free space again", name(host));
-        world.impose(vec![host], Burden::FullDisk { spare: self.spare, copies_on_write: false }, self.ms, end);
+        for host in world.select_all(self, self.target, Reach::lasting(self.ms)) {
+            log_fault!(world, [host], self.ms, "the disk of {} has only {} bytes free", world.title(host), self.spare);
+            let end = format!("the disk of {} has free space again", name(host));
+            world.impose(vec![host], Burden::FullDisk { spare: self.spare, copies_on_write: false }, self.ms, end);
+        }
         Ok(())
     }
 }
@@ -142,6 +145,7 @@ impl Fault for FailedSync {
             world.skip_fault(Self::KIND.key, "the next sync of its target fails already");
             return Ok(());
         }
+        world.hosts[host].sync_fault = world.acting_fault;
         log_fault!(world, [host], 0, "the next disk sync on {} will fail", world.title(host));
         world.hosts[host].disk.fail_next_sync();
         Ok(())

@@ -60,7 +60,7 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     while at_ms < fault_ms {
         let common = draw_common(rng, frame);
         let kind = kinds[draw_weighted(rng, &weights)];
-        faults.push(ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) });
+        faults.push(ScheduledFault::from_shared(at_ms, (kind.draw)(rng, frame, common)));
         // Sometimes faults coincide.
         at_ms += if rng.one_in(3) { rng.between(0, 50) } else { rng.between(0, gap * 2) };
     }

@@ -48,15 +48,21 @@ pub(crate) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> 
     let all_zero = |fields: &[&str]| fields.iter().all(|field| number(field) == Some(0));
     let is = |field: &str, word: &str| settings.get(field).is_some_and(|value| value == word);
     let target = settings.get("target").and_then(|target| Target::deserialize(target).ok());
+    let cut = settings.get("cut").and_then(|cut| Cut::deserialize(cut).ok());
+    let cut_off = cut.as_ref().and_then(Cut::target);
+    let targets: Vec<Target> = target.into_iter().chain(cut_off).collect();
+    let cuts_zone = matches!(cut_off, Some(Target::Zone(_)));
     let hits_server = match target {
         Some(Target::Host(host)) => host < servers,
         Some(Target::Follower) => hosts == servers,
-        Some(Target::Leader) | None => true,
+        Some(Target::Leader | Target::FollowingServer | Target::Zone(_)) | None => true,
     };
     let why = match key {
         _ if all_zero(&["ms"]) => "its duration is zero".to_owned(),
         _ if hosts == 1 && NETWORK_FAULTS.contains(&key) => "a single host sends no messages".to_owned(),
         _ if hosts == 1 && target == Some(Target::Follower) => "a single host has no follower".to_owned(),
+        _ if servers == 1 && targets.contains(&Target::FollowingServer) => "a single server has no follower".to_owned(),
+        _ if cuts_zone && plan.zones.names().len() == 1 => "the plan's only zone has no link to another".to_owned(),
         _ if servers < 3
             && (matches!(key, "replacement" | "successor" | "comeback")
                 || hits_server && NEED_SPARE_SERVER.contains(&key)) =>
@@ -89,10 +95,7 @@ pub(crate) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> 
             Some(Target::Host(host)) if host >= servers && ONLY_SERVERS.contains(&key) => {
                 format!("`{key}` applies only to servers, but {} is a client agent", name(host))
             }
-            _ => {
-                let cut = settings.get("cut").and_then(|cut| Cut::deserialize(cut).ok());
-                return cut.map_or(Ok(()), |cut| check_cut(&cut, servers, hosts));
-            }
+            _ => return cut.map_or(Ok(()), |cut| check_cut(&cut, servers, hosts)),
         },
     };
     Err(why)

@@ -64,15 +64,16 @@ impl Fault for PowerCut {
 fn take_down(world: &mut World, fault: &dyn Fault, target: Target, down_ms: u64, power: bool) -> CheckOutcome {
     // A crash can still extend the downtime of a stopped host, and a power cut also destroys its page cache.
     let reach = if power { Reach::MACHINE } else { Reach::lasting(down_ms) };
-    let Some(host) = world.select(fault, target, reach) else { return Ok(()) };
-    let event = match world.agent(host) {
-        _ if power => "loses power",
-        None if world.has_exact_faults => "is already down, and stays down longer",
-        _ => "crashes",
-    };
-    log_fault!(world, [host], 0, "{} {event}", world.title(host));
-    world.stop_host(host, power)?;
-    world.start_after(Duration::from_millis(down_ms), host);
+    for host in world.select_all(fault, target, reach) {
+        let event = match world.agent(host) {
+            _ if power => "loses power",
+            None if world.has_exact_faults => "is already down, and stays down longer",
+            _ => "crashes",
+        };
+        log_fault!(world, [host], 0, "{} {event}", world.title(host));
+        world.stop_host(host, power)?;
+        world.start_after(Duration::from_millis(down_ms), host);
+    }
     Ok(())
 }
 
@@ -128,8 +129,9 @@ impl Fault for Pause {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
-        world.pause_host(host, Duration::from_millis(self.ms));
+        for host in world.select_all(self, self.target, Reach::lasting(self.ms)) {
+            world.pause_host(host, Duration::from_millis(self.ms));
+        }
         Ok(())
     }
 }
@@ -155,8 +157,9 @@ impl Fault for Stall {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
-        world.stall_agent(host, Duration::from_millis(self.ms));
+        for host in world.select_all(self, self.target, Reach::lasting(self.ms)) {
+            world.stall_agent(host, Duration::from_millis(self.ms));
+        }
         Ok(())
     }
 }
@@ -181,8 +184,9 @@ impl Fault for Drift {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::PERMANENT) else { return Ok(()) };
-        world.set_drift(host, self.ppm);
+        for host in world.select_all(self, self.target, Reach::PERMANENT) {
+            world.set_drift(host, self.ppm);
+        }
         Ok(())
     }
 }
@@ -207,8 +211,9 @@ impl Fault for ClockJump {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::MACHINE) else { return Ok(()) };
-        world.set_wall_clock(host, self.by_s);
+        for host in world.select_all(self, self.target, Reach::MACHINE) {
+            world.set_wall_clock(host, self.by_s);
+        }
         Ok(())
     }
 }

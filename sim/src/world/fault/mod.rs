@@ -45,6 +45,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 pub use crate::world::kernel::fault::{Fault, ScheduledFault, Target};
+use crate::world::kernel::zones::{Zone, Zones};
 use machines::Crash;
 use members::Leave;
 
@@ -300,6 +301,24 @@ const KINDS: &[&Kind] = &[
     &deletions::MovedDirectory::KIND,
 ];
 
+/// The faults whose target can be a zone.
+const ZONE_FAULTS: [&str; 14] = [
+    "crash",
+    "power_cut",
+    "graceful_restart",
+    "pause",
+    "stall",
+    "isolate",
+    "partition",
+    "backlog",
+    "slow_link",
+    "slow_disk",
+    "slow_jobs",
+    "full_disk",
+    "drift",
+    "clock_jump",
+];
+
 fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dyn Fault>, serde_json::Error> {
     Ok(Arc::new(serde_json::from_value::<F>(settings)?))
 }
@@ -314,7 +333,7 @@ impl<'de> Deserialize<'de> for ScheduledFault {
             fault: Arc<dyn Fault>,
         }
 
-        ScheduledFault::deserialize(deserializer).map(|read| Self { at_ms: read.at_ms, fault: read.fault })
+        ScheduledFault::deserialize(deserializer).map(|read| Self::from_shared(read.at_ms, read.fault))
     }
 }
 
@@ -322,6 +341,19 @@ impl ScheduledFault {
     /// Returns the prerequisite that a cluster must meet to recover from this fault.
     pub(crate) fn needs(&self) -> Needs {
         kinds().find(|kind| kind.name == self.fault.name()).map_or(Needs::Nothing, |kind| kind.needs)
+    }
+
+    /// Checks that the zone that the fault targets exists, and that the fault can strike a zone.
+    pub(crate) fn check_zone(&self, zones: &Zones) -> Result<(), String> {
+        let json = self.fault.to_json();
+        let Some((key, settings)) = json.as_object().and_then(|fault| fault.iter().next()) else { return Ok(()) };
+        let mut targets =
+            settings["cut"].as_object().into_iter().flat_map(|cut| cut.values()).chain([&settings["target"]]);
+        let Some(zone) = targets.find_map(|target| Zone::deserialize(target.get("zone")?).ok()) else { return Ok(()) };
+        if !ZONE_FAULTS.contains(&key.as_str()) {
+            return Err(format!("`{key}` cannot strike a zone: name a host, or use one of {}", ZONE_FAULTS.join(", ")));
+        }
+        zones.check_target(zone)
     }
 
     /// Checks that the fault's target hosts exist and that the cluster can recover from the fault.

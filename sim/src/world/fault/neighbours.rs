@@ -97,7 +97,7 @@ fn add_lasting_fault(rng: &mut Rng, frame: Frame, at_ms: u64, plan: &mut Plan) -
     let fault = loop {
         let kind = *rng.pick(&LASTING);
         let common = Common { target: draw_target(rng, frame.hosts), ms, down_ms: ms };
-        let fault = ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) };
+        let fault = ScheduledFault::from_shared(at_ms, (kind.draw)(rng, frame, common));
         if kind.needs.are_met(&plan.available()) && can_fire(&fault, plan) {
             break fault;
         }

@@ -65,6 +65,14 @@ impl Cut {
         }
     }
 
+    /// Returns the target that the partition cuts off, if it has one.
+    pub(super) const fn target(&self) -> Option<Target> {
+        match self {
+            Self::Alone(target) | Self::Mute(target) | Self::Deaf(target) => Some(*target),
+            _ => None,
+        }
+    }
+
     /// Returns the numbers of the hosts that the partition refers to explicitly.
     fn hosts(&self) -> Vec<usize> {
         match self {
@@ -81,7 +89,7 @@ impl Cut {
         let hosts = world.host_count();
         let hit = match self {
             Self::Alone(target) | Self::Mute(target) | Self::Deaf(target) => {
-                vec![world.select(fault, *target, Reach::lasting(ms))?]
+                Some(world.select_all(fault, *target, Reach::lasting(ms))).filter(|hosts| !hosts.is_empty())?
             }
             Self::Clients => vec![world.select(fault, Target::Leader, Reach::lasting(ms))?],
             Self::Halves(side) | Self::OneWay(side) => side.clone(),
@@ -92,7 +100,7 @@ impl Cut {
         let blocked: Box<dyn Fn(usize, usize) -> bool> = match self {
             Self::Halves(_) | Self::Alone(_) => Box::new(|from, to| is_hit(from) != is_hit(to)),
             Self::OneWay(_) | Self::Mute(_) => Box::new(|from, to| is_hit(from) && !is_hit(to)),
-            Self::Deaf(_) => Box::new(|_, to| is_hit(to)),
+            Self::Deaf(_) => Box::new(|from, to| !is_hit(from) && is_hit(to)),
             Self::Bridge(bridge) => {
                 let low = |host| is_low(host, *bridge, hosts);
                 Box::new(move |from, to| from != *bridge && to != *bridge && low(from) != low(to))
@@ -117,7 +125,13 @@ impl Cut {
     /// Describes the partition. `hit` lists the affected hosts.
     fn describe(&self, world: &World, hit: &[usize]) -> String {
         let hosts = world.host_count();
-        let who = if let [host] = hit { world.title(*host) } else { list(hit) };
+        let who = match (self, hit) {
+            (Self::Alone(Target::Zone(_)) | Self::Mute(Target::Zone(_)) | Self::Deaf(Target::Zone(_)), [first, ..]) => {
+                format!("zone {} ({})", world.plan.zones.of(*first).map_or_default(|zone| zone.to_string()), list(hit))
+            }
+            (_, [host]) => world.title(*host),
+            _ => list(hit),
+        };
         let those = |is_in: &dyn Fn(usize) -> bool| list(&(0..hosts).filter(|host| is_in(*host)).collect::<Vec<_>>());
         match self {
             Self::Halves(side) if side.len() != 1 => {
@@ -298,10 +312,18 @@ impl Fault for SlowLink {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::lasting(self.ms)) else { return Ok(()) };
-        log_fault!(world, [host], self.ms, "messages from {} are delayed by {} ms", world.title(host), self.extra_ms);
-        let end = format!("messages from {} are no longer delayed", name(host));
-        world.impose(vec![host], Burden::Latency(Duration::from_millis(self.extra_ms)), self.ms, end);
+        for host in world.select_all(self, self.target, Reach::lasting(self.ms)) {
+            log_fault!(
+                world,
+                [host],
+                self.ms,
+                "messages from {} are delayed by {} ms",
+                world.title(host),
+                self.extra_ms
+            );
+            let end = format!("messages from {} are no longer delayed", name(host));
+            world.impose(vec![host], Burden::Latency(Duration::from_millis(self.extra_ms)), self.ms, end);
+        }
         Ok(())
     }
 }

@@ -42,6 +42,8 @@ const SHORT_NAMES: [(&str, &str); 6] = [
 pub(crate) enum Unit {
     /// A unit of time, with its length in nanoseconds and its name.
     Time(i128, &'static str),
+    /// A unit of size, with its length in bytes and its name.
+    Size(i128, &'static str),
     /// Parts per million.
     Ppm,
 }
@@ -52,14 +54,20 @@ impl Unit {
             "us" => Some(Self::Time(1_000, "microseconds")),
             "ms" => Some(Self::Time(1_000_000, "milliseconds")),
             "s" if !key.ends_with("per_s") => Some(Self::Time(SECOND, "seconds")),
+            "kib" => Some(Self::Size(1 << 10, "KiB")),
+            "mib" => Some(Self::Size(1 << 20, "MiB")),
             "ppm" => Some(Self::Ppm),
             _ => None,
         }
     }
 
     /// Formats a number together with this unit.
-    fn format(self, number: i64) -> String {
-        let Self::Time(scale, _) = self else { return format!("{}%", number as f64 / 1e4) };
+    pub(crate) fn format(self, number: i64) -> String {
+        let scale = match self {
+            Self::Time(scale, _) => scale,
+            Self::Size(_, unit) => return format!("{number}{unit}"),
+            Self::Ppm => return format!("{}%", number as f64 / 1e4),
+        };
         let sign = if number < 0 { "-" } else { "" };
         let nanos = number.unsigned_abs().saturating_mul(scale as u64);
         format!("{sign}{}", duration::format(Duration::from_nanos(nanos)).replace('µ', "u"))

@@ -71,7 +71,7 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame, from_ms: Option<u64>) -> Vec<Sch
             // Further faults would often prevent the procedure that the episode disturbs.
             at_ms += frame.election_ms;
         } else {
-            faults.push(ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) });
+            faults.push(ScheduledFault::from_shared(at_ms, (kind.draw)(rng, frame, common)));
         }
         at_ms += if rng.one_in(3) { rng.between(0, 50) } else { rng.between(frame.election_ms / 2, longest_gap) };
     }
@@ -85,7 +85,7 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame, from_ms: Option<u64>) -> Vec<Sch
 pub(crate) fn begin_with_mistake(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
     let kind = *rng.pick(&[&Emptied::KIND, &Emptied::KIND, &Emptied::KIND, &Exchange::KIND, &RollingReplacement::KIND]);
     let common = draw_common(rng, frame);
-    plan.faults = vec![ScheduledFault { at_ms: HEALTHY_MS, fault: (kind.draw)(rng, frame, common) }];
+    plan.faults = vec![ScheduledFault::from_shared(HEALTHY_MS, (kind.draw)(rng, frame, common))];
     plan.faults.extend(draw(rng, frame, Some(HEALTHY_MS + 100)));
     super::feasible::adjust(frame, plan);
 }

@@ -37,15 +37,22 @@ impl Fault for GracefulRestart {
     of_kind!(target);
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let Some(host) = world.select(self, self.target, Reach::PROCESS) else { return Ok(()) };
-        let target = &world.hosts[host];
-        if target.agent.is_none() || target.is_stopping() || target.drain.is_some() {
-            world.skip_fault(Self::KIND.key, "the agent is down or already stopping");
+        let mut hosts = world.select_all(self, self.target, Reach::PROCESS);
+        if hosts.is_empty() {
             return Ok(());
         }
+        hosts.retain(|host| {
+            let target = &world.hosts[*host];
+            target.agent.is_some() && !target.is_stopping() && target.drain.is_none()
+        });
+        if hosts.is_empty() {
+            world.skip_fault(Self::KIND.key, "the agent is down or already stopping");
+        }
 
-        log_fault!(world, [host], 0, "{} restarts gracefully", world.title(host));
-        world.restart_gracefully(host, Duration::from_millis(self.drain_ms), Duration::from_millis(self.down_ms));
+        for host in hosts {
+            log_fault!(world, [host], 0, "{} restarts gracefully", world.title(host));
+            world.restart_gracefully(host, Duration::from_millis(self.drain_ms), Duration::from_millis(self.down_ms));
+        }
         Ok(())
     }
 }

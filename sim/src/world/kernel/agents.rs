@@ -358,8 +358,9 @@ impl World {
         self.hosts[from].work.messages += 1;
         self.hosts[from].traffic.count(&frame);
         // If the destination agent is down, the connection is usually refused. In the remaining cases, an old
-        // connection still accepts the bytes.
-        if let Some(call) = envelope.body.unrepeatable_call().filter(|_| self.hosts[to].agent.is_none())
+        // connection still accepts the bytes. A machine without power refuses nothing.
+        let may_refuse = self.hosts[to].agent.is_none() && !self.is_silent(to);
+        if let Some(call) = envelope.body.unrepeatable_call().filter(|_| may_refuse)
             && !self.fault_rng.one_in(4)
         {
             self.log_message(from, Ok(to), packet, [None; 2]);
@@ -392,8 +393,11 @@ impl World {
     /// call could not be sent as a result, `unsent` identifies that call.
     pub(crate) fn report_disconnection(&mut self, host: usize, peer: usize, unsent: Option<SentCall>) {
         if self.hosts[host].agent.is_some() && self.net.is_open(peer, host) {
-            let (generation, to, after) =
-                (self.hosts[host].generation, self.hosts[peer].address(), self.net.round_trip());
+            let generation = self.hosts[host].generation;
+            let to = self.hosts[peer].address();
+            // A refusal crosses the zones in both directions, and the end of a connection only in one.
+            let crossings = if unsent.is_some() { 2 } else { 1 };
+            let after = self.net.round_trip() + self.plan.zones.delay(peer, host) * crossings;
             self.after(after, Event::Disconnected { host, generation, to, unsent });
         }
     }

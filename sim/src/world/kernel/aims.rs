@@ -154,6 +154,8 @@ pub(crate) struct Aim {
     pub(crate) strike: Strike,
     /// The fault's name in plan files, or `None` if the fault has already struck once.
     pub(crate) unfired: Option<&'static str>,
+    /// The fault's number in the plan, or `None` if the fault has already struck once.
+    pub(crate) fault: Option<usize>,
 }
 
 impl Aim {
@@ -201,7 +203,7 @@ impl World {
     /// Schedules the faults that wait for `trigger`.
     pub(super) fn strike_at(&mut self, host: usize, trigger: Trigger) {
         while let Some(place) = self.aims.iter().position(|aim| aim.waits_for(host, trigger)) {
-            let Aim { after, strike, unfired, .. } = self.aims.swap_remove(place);
+            let Aim { after, strike, unfired, fault, .. } = self.aims.swap_remove(place);
             *self.stats.faults.entry("aimed strike triggered").or_default() += 1;
 
             let cause = match trigger {
@@ -211,6 +213,7 @@ impl World {
                 Trigger::Mark(mark) => format!("{} has reached the branch \"{mark}\"", name(host)),
             };
             self.schedule(after, format!("an aimed fault is triggered because {cause}"), move |world| {
+                world.acting_fault = fault;
                 if world.phase != Phase::Faults {
                     if let Some(key) = unfired {
                         world.skip_exact_fault(key, "the faults ended during its delay");

@@ -134,7 +134,7 @@ impl World {
 
     /// Returns the longest time that a message takes on an undisturbed link.
     pub(crate) fn normal_latency(&self) -> Duration {
-        Duration::from_micros(self.plan.network.latency_us.1 + self.plan.network.jitter_us)
+        self.plan.longest_latency()
     }
 
     /// Returns the last time at which one of `causes` affected a host. The start of an agent ends a downtime.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use super::rng::RngExt as _;
+use super::zones::Zone;
 use super::{CheckOutcome, World};
 
 /// The gossip address in forged messages that impersonate a member.
@@ -69,12 +70,21 @@ pub struct ScheduledFault {
     /// The fault to inject.
     #[serde(serialize_with = "to_json")]
     pub fault: Arc<dyn Fault>,
+    /// The fault's place in a hand-written plan, such as `faults[1]`, unless the fault is optional there. A run in which
+    /// such a fault is skipped has not tested its plan.
+    #[serde(skip)]
+    pub(crate) required_as: Option<String>,
 }
 
 impl ScheduledFault {
     /// Creates a fault that starts at `at_ms`.
     pub fn new(at_ms: u64, fault: impl Fault + 'static) -> Self {
-        Self { at_ms, fault: Arc::new(fault) }
+        Self::from_shared(at_ms, Arc::new(fault))
+    }
+
+    /// Like [`Self::new`], for a fault whose type is not known.
+    pub fn from_shared(at_ms: u64, fault: Arc<dyn Fault>) -> Self {
+        Self { at_ms, fault, required_as: None }
     }
 }
 
@@ -101,6 +111,10 @@ described_enum! {
         Leader,
         /// Any host that is not the leader.
         Follower,
+        /// Any server that is not the leader.
+        FollowingServer,
+        /// All hosts of the zone with this name or role.
+        Zone(Zone) = Zone::Leader,
     }
 }
 
@@ -108,7 +122,7 @@ impl Target {
     pub(crate) fn host(self) -> Option<usize> {
         match self {
             Self::Host(host) => Some(host),
-            Self::Leader | Self::Follower => None,
+            Self::Leader | Self::Follower | Self::FollowingServer | Self::Zone(_) => None,
         }
     }
 }

@@ -66,6 +66,8 @@ pub(crate) struct Host {
     pub(crate) disk_rng: Rng,
     /// The agent, or `None` while the host is down.
     pub(crate) agent: Option<Agent>,
+    /// Whether the machine has power. A power cut lasts until the next start.
+    pub(crate) is_powered: bool,
     /// The view that the agent last published.
     pub(crate) view: Option<std::sync::Arc<View>>,
     /// Whether the agent was the leader after its last step.
@@ -92,6 +94,8 @@ pub(crate) struct Host {
     pub(crate) stalled_until: Instant,
     /// The time of the first start after the disk was last wiped. It is `NEVER` until that start.
     pub(crate) started_empty: Option<Instant>,
+    /// The number of the last planned fault that has made the next sync fail.
+    pub(crate) sync_fault: Option<usize>,
     /// Disk slowdown factor for log writes.
     pub(crate) disk_factor: u32,
     /// Disk slowdown factor for file tasks.
@@ -280,6 +284,7 @@ impl Host {
             rng: stream(plan.seed, Stream::Host(number)),
             disk_rng: stream(plan.seed, Stream::Disk(number)),
             agent: None,
+            is_powered: true,
             view: None,
             leads: false,
             generation: 0,
@@ -292,6 +297,7 @@ impl Host {
             paused_until: Instant::ZERO,
             stalled_until: Instant::ZERO,
             started_empty: None,
+            sync_fault: None,
             disk_factor: 1,
             job_factor: 1,
             refused_tasks: 0,

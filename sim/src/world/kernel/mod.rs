@@ -52,6 +52,7 @@ pub(crate) mod targets;
 pub(crate) mod trace;
 mod wall_clock;
 pub(crate) mod workload;
+pub(crate) mod zones;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -135,6 +136,8 @@ struct Action {
     /// The line for the event log, or `None` if `change` logs what it does.
     name: Option<String>,
     change: Box<dyn FnOnce(&mut World) -> CheckOutcome + Send>,
+    /// The number of the planned fault that has caused the action.
+    fault: Option<usize>,
 }
 
 impl fmt::Debug for Action {
@@ -192,6 +195,8 @@ pub struct World {
     pub(crate) fault_rng: Rng,
     /// Whether the plan sets [`plan::EXACT_FAULTS`].
     pub(crate) has_exact_faults: bool,
+    /// The number of the planned fault whose code is running, also in an action that it has scheduled.
+    pub(crate) acting_fault: Option<usize>,
     selections: Vec<targets::Selection>,
     overlaps: overlaps::Overlaps,
     phase: Phase,
@@ -272,10 +277,11 @@ impl World {
             free: Vec::new(),
             hosts: (0..hosts).map(|n| Host::new(plan, n, &configure)).collect(),
             host_of: (0..hosts).collect(),
-            net: Net::new(&plan.network, hosts, stream(seed, Stream::Network)),
+            net: Net::new(&plan.network, hosts, stream(seed, Stream::Network)).with_zones(&plan.zones),
             outgoing_frame: Bytes::new(),
             fault_rng: stream(seed, Stream::Faults),
             has_exact_faults: plan.exact_faults,
+            acting_fault: None,
             selections: Vec::new(),
             overlaps: overlaps::Overlaps::default(),
             phase: Phase::Faults,
@@ -436,14 +442,14 @@ impl World {
             }
             Event::CallTimeout(id) => self.on_call_timeout(id),
             Event::Fault(number) => return self.on_fault(number),
-            Event::Action(Action { name, change }) => {
+            Event::Action(Action { name, change, fault }) => {
                 self.note(Mark::Action, 0);
                 self.disturbances.pending -= 1;
                 self.disturb();
                 if let Some(name) = name {
                     log_event!(self, Kind::Action, "{name}");
                 }
-                return change(self);
+                return self.act_as(fault, change);
             }
             Event::Heal => return self.on_heal(),
             Event::StopOthers { workload } => return self.on_stop_others(workload),
@@ -460,12 +466,15 @@ impl World {
         name: impl Into<String>,
         change: impl FnOnce(&mut Self) -> CheckOutcome + Send + 'static,
     ) {
-        self.schedule_action(after, Action { name: Some(name.into()), change: Box::new(change) });
+        self.schedule_action(
+            after,
+            Action { name: Some(name.into()), change: Box::new(change), fault: self.acting_fault },
+        );
     }
 
     /// Schedules a change whose line in the event log depends on the state at its time.
     fn schedule_silently(&mut self, after: Duration, change: impl FnOnce(&mut Self) -> CheckOutcome + Send + 'static) {
-        self.schedule_action(after, Action { name: None, change: Box::new(change) });
+        self.schedule_action(after, Action { name: None, change: Box::new(change), fault: self.acting_fault });
     }
 
     fn schedule_action(&mut self, after: Duration, action: Action) {

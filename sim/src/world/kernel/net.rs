@@ -10,6 +10,7 @@ use super::disturbances::Channel;
 use super::messages::{Filter, MessageType, Treatment};
 use super::plan::NetworkPlan;
 use super::rng::RngExt as _;
+use super::zones::Zones;
 
 /// The maximum extra delay that a `Narrow` link adds to a large message.
 const MAX_NARROW_DELAY: Duration = Duration::from_secs(2);
@@ -117,6 +118,14 @@ impl Net {
             filters: Vec::new(),
             filtered_until: Instant::ZERO,
         }
+    }
+
+    /// Adds the latency between zones to the links.
+    pub(super) fn with_zones(mut self, zones: &Zones) -> Self {
+        for (number, link) in self.links.iter_mut().enumerate() {
+            link.latency += zones.delay(number / self.hosts, number % self.hosts);
+        }
+        self
     }
 
     /// Gives all links the same latency. Each message gets an additional random delay of up to `jitter`.

@@ -24,7 +24,7 @@ pub(super) struct Packet {
 
 impl World {
     /// Sends a gossip packet. Packets on a stream are never corrupted or duplicated. If the destination of a stream is
-    /// unreachable, the sender is notified.
+    /// unreachable, the sender is notified, unless the destination has no power.
     pub(super) fn send_packet(&mut self, from: usize, to: SocketAddr, packet: Packet) {
         self.note(Mark::Packet, from as u64);
         self.trace.bytes(&packet.bytes);
@@ -49,9 +49,10 @@ impl World {
             if let Some(target) = target {
                 self.note_loss(from, target, Channel::Gossip);
             }
-            if is_stream {
+            if is_stream && !target.is_some_and(|target| self.is_silent(target)) {
                 let generation = self.hosts[from].generation;
-                let after = self.net.round_trip();
+                let between_zones = target.map_or_default(|target| self.plan.zones.delay(from, target) * 2);
+                let after = self.net.round_trip() + between_zones;
                 self.after(after, Event::Unreachable { host: from, generation, to, is_wan });
             }
             self.stats.packets_lost += 1;

@@ -34,12 +34,15 @@ impl World {
         self.net.heal();
         self.disconnect();
         self.former_owners.clear();
-        for key in std::mem::take(&mut self.aims).into_iter().filter_map(|aim| aim.unfired) {
-            self.skip_fault(key, "the event that it waited for did not occur before the faults ended");
+        for aim in std::mem::take(&mut self.aims) {
+            let Some(key) = aim.unfired else { continue };
+            let why = "the event that it waited for did not occur before the faults ended";
+            self.act_as(aim.fault, |world| world.skip_fault(key, why));
         }
         for host in 0..self.hosts.len() {
             if self.hosts[host].disk.will_fail() {
-                self.skip_exact_fault("failed_sync", &format!("{} did not sync before the faults ended", name(host)));
+                let why = format!("{} did not sync before the faults ended", name(host));
+                self.act_as(self.hosts[host].sync_fault, |world| world.skip_exact_fault("failed_sync", &why));
             }
         }
         self.overlaps = Overlaps::default();

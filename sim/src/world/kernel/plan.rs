@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use super::fault::ScheduledFault;
+pub use super::zones::{Zone, ZoneName, Zones};
 
 /// The plan of a run.
 ///
@@ -32,6 +33,9 @@ pub struct Plan {
     pub hosts: Vec<HostPlan>,
     /// The network between the hosts.
     pub network: NetworkPlan,
+    /// The zones of the hosts, and the latency between them.
+    #[serde(flatten)]
+    pub zones: Zones,
     /// The clients of the key-value store.
     pub clients: Vec<ClientPlan>,
     /// The number of distinct keys. It must not exceed the length of [`crate::plan::KEYS`].
@@ -327,6 +331,9 @@ pub(crate) const EXACT_FAULTS: &str = "exact_faults";
 /// The rule that an outage beyond [`Plan::max_outage`] breaks.
 pub(crate) const OUTAGE_RULE: &str = "plan/max-outage";
 
+/// The `performance.raft_multiplier` of an agent that does not set it.
+pub const DEFAULT_RAFT_MULTIPLIER: u32 = 5;
+
 /// The maximum number of hosts in a plan.
 pub const MAX_HOSTS: usize = 4096;
 
@@ -335,6 +342,11 @@ impl Plan {
     #[must_use]
     pub fn servers(&self) -> usize {
         self.hosts.iter().filter(|host| !host.client).count()
+    }
+
+    /// Returns the longest time that a message takes on an undisturbed link.
+    pub(crate) fn longest_latency(&self) -> Duration {
+        Duration::from_micros(self.network.latency_us.1 + self.network.jitter_us) + self.zones.longest_rtt() / 2
     }
 
     /// Describes the plan in one line.
@@ -368,6 +380,7 @@ impl Plan {
             cuts,
             count("server", Self::servers),
             count("client agent", |plan| plan.hosts.len() - plan.servers()),
+            count("zone", |plan| plan.zones.names().len()),
             count("client", |plan| plan.clients.len()),
             count("key", |plan| if plan.clients.is_empty() { 0 } else { plan.keys }),
             count("guest", |plan| plan.guest_count("clients")),

@@ -11,6 +11,7 @@ use super::{CheckOutcome, PERMANENT, Phase, World, log_event, log_fault};
 use crate::world::event_log::Kind;
 use crate::world::event_log::name;
 use crate::world::event_log::text::{percent, span};
+use crate::world::stats::FaultCount;
 use crate::{require, violation};
 
 /// The restart delay for a process that exited on its own.
@@ -27,6 +28,7 @@ impl World {
         self.disturb();
         let now = self.now;
         let server = self.hosts[host].server;
+        self.hosts[host].is_powered = true;
         if !self.aims.is_empty() {
             // Repeat the recovery, so that its branches can trigger faults.
             self.hosts[host].discard_persisted();
@@ -101,6 +103,7 @@ impl World {
         // A disk that fakes its syncs must lose synced data only in the power loss that is part of that fault.
         target.disk.stop_lying();
         if power {
+            target.is_powered = false;
             target.disk.lose_power(&mut target.disk_rng);
         } else {
             target.disk.crash_process(&mut target.disk_rng);
@@ -126,6 +129,13 @@ impl World {
         if was_up { self.went_down(host) } else { Ok(()) }
     }
 
+    /// Returns whether a host drops packets instead of refusing them, because it has no power.
+    ///
+    /// Without exact faults, such a host may still be refused, as by a router that reports it unreachable.
+    pub(crate) fn is_silent(&self, host: usize) -> bool {
+        self.has_exact_faults && !self.hosts[host].is_powered
+    }
+
     /// Breaks the connections of a process that has stopped.
     pub(super) fn went_down(&mut self, host: usize) -> CheckOutcome {
         log_event!(self, Kind::Down, "{} is down", name(host));
@@ -141,6 +151,7 @@ impl World {
     /// loss.
     pub(super) fn fail_disk(&mut self, host: usize) -> CheckOutcome {
         self.stop_host(host, true)?;
+        self.hosts[host].is_powered = true;
         self.start_after(RESTART, host);
         Ok(())
     }
@@ -161,13 +172,34 @@ impl World {
         } else {
             log_fault!(self, fault.hosts(), 0, "{fault:?}");
         }
-        fault.begin(self)
+        if let Some(count) = self.required_fault_count(number) {
+            count.due = 1;
+        }
+        self.act_as(Some(number), |world| fault.begin(world))
+    }
+
+    /// Runs `work` on behalf of a planned fault, to which any skip is then attributed.
+    pub(super) fn act_as<T>(&mut self, fault: Option<usize>, work: impl FnOnce(&mut Self) -> T) -> T {
+        let outer = std::mem::replace(&mut self.acting_fault, fault);
+        let result = work(self);
+        self.acting_fault = outer;
+        result
+    }
+
+    /// Returns the counters of a planned fault, if the plan requires it to strike.
+    fn required_fault_count(&mut self, number: usize) -> Option<&mut FaultCount> {
+        let planned = &self.plan.faults[number];
+        let place = planned.required_as.clone()?;
+        Some(self.stats.required_faults.entry((place, planned.fault.plan_key())).or_default())
     }
 
     /// Records that a planned fault does not fire. `key` is the fault's name in plan files.
     pub(crate) fn skip_fault(&mut self, key: &'static str, why: &str) {
         self.stats.damage.skipped += 1;
         self.stats.faults_by_key.entry(key).or_default().skipped += 1;
+        if let Some(count) = self.acting_fault.and_then(|number| self.required_fault_count(number)) {
+            count.skipped = 1;
+        }
         log_event!(self, Kind::Action, "the fault `{key}` is skipped: {why}");
     }
 
@@ -189,6 +221,7 @@ impl World {
         (0..self.hosts.len()).try_for_each(|host| self.check_log_mark(host))?;
         // Cut power everywhere before running the checks, so that data held only in memory does not count as durable.
         for target in &mut self.hosts {
+            target.is_powered = false;
             target.disk.stop_lying();
             target.disk.lose_power(&mut target.disk_rng);
         }

@@ -5,9 +5,12 @@
 
 use lictor_core::time::{Duration, Instant};
 
-use super::World;
 use super::fault::{Fault, Target};
-use crate::world::event_log::name;
+use super::rng::RngExt as _;
+use super::zones::Zone;
+use super::{World, log_event};
+use crate::world::event_log::text::list;
+use crate::world::event_log::{Kind, name};
 
 /// What a fault needs in order to have an effect.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +57,7 @@ impl World {
     /// run and are connected.
     pub fn resolve(&mut self, target: Target) -> usize {
         let drawn = self.draw_host(target);
-        if !self.has_exact_faults || target.host().is_some() {
+        if !self.has_exact_faults || matches!(target, Target::Host(_) | Target::Zone(_)) {
             return drawn;
         }
         self.prefer("", target, drawn, Reach::MACHINE).unwrap_or(drawn)
@@ -66,6 +69,34 @@ impl World {
         self.confirm(fault, target, drawn, reach)
     }
 
+    /// Returns the hosts that `fault` affects, which are several for a zone. Returns none if the fault is skipped.
+    pub(crate) fn select_all(&mut self, fault: &dyn Fault, target: Target, reach: Reach) -> Vec<usize> {
+        let Target::Zone(zone) = target else { return self.select(fault, target, reach).into_iter().collect() };
+        let key = fault.plan_key();
+        let mut hosts = self.draw_zone(zone);
+        let zone = hosts.first().and_then(|host| self.plan.zones.of(*host));
+        hosts.retain(|host| self.check_reach(*host, reach).is_ok());
+        match zone.filter(|_| !hosts.is_empty()) {
+            Some(zone) => log_event!(self, Kind::Action, "the fault `{key}` strikes zone {zone}: {}", list(&hosts)),
+            None => self.skip_fault(key, "no host of its zone is running"),
+        }
+
+        let until = self.now + reach.lasts;
+        self.selections.extend(hosts.iter().map(|&host| Selection { key, host, until }));
+        hosts
+    }
+
+    /// Returns the hosts of the zone that `zone` names now.
+    fn draw_zone(&mut self, zone: Zone) -> Vec<usize> {
+        let leader = self.resolve(Target::Leader);
+        let is_disturbed = |host: usize| {
+            let is_selected = self.selections.iter().any(|it| it.host == host && it.until > self.now);
+            self.agent(host).is_none() || is_selected
+        };
+        let candidates = self.plan.zones.candidates(zone, leader, self.plan.servers(), is_disturbed);
+        if candidates.is_empty() { Vec::new() } else { self.plan.zones.hosts(*self.fault_rng.pick(&candidates)) }
+    }
+
     /// Like [`Self::select`], for a fault that has already `drawn` a host for its target.
     pub(crate) fn confirm(&mut self, fault: &dyn Fault, target: Target, drawn: usize, reach: Reach) -> Option<usize> {
         if !self.has_exact_faults {
@@ -73,9 +104,9 @@ impl World {
         }
         let key = fault.plan_key();
         let selected = match target {
-            Target::Host(_) => self.check_reach(drawn, reach),
+            Target::Host(_) | Target::Zone(_) => self.check_reach(drawn, reach),
             Target::Leader => self.prefer(key, target, drawn, reach).ok_or_else(|| "no server is running".to_owned()),
-            Target::Follower => {
+            Target::Follower | Target::FollowingServer => {
                 self.prefer(key, target, drawn, reach).ok_or_else(|| "no follower is running".to_owned())
             }
         };
@@ -101,6 +132,11 @@ impl World {
                 let any = self.fault_rng.below(hosts) as usize;
                 if leader == Some(any) { (any + 1) % self.hosts.len() } else { any }
             }
+            Target::FollowingServer => {
+                let followers: Vec<usize> = (0..self.plan.servers()).filter(|host| leader != Some(*host)).collect();
+                if followers.is_empty() { 0 } else { *self.fault_rng.pick(&followers) }
+            }
+            Target::Zone(zone) => self.draw_zone(zone).first().copied().unwrap_or_default(),
         }
     }
 
@@ -124,6 +160,7 @@ impl World {
         let has_role = |host: usize| match (role, leader) {
             (Target::Leader, Some(leader)) => host == leader,
             (Target::Leader, None) => !self.hosts[host].plan.client,
+            (Target::FollowingServer, _) => Some(host) != leader && !self.hosts[host].plan.client,
             _ => Some(host) != leader && !(reach.is_for_servers && self.hosts[host].plan.client),
         };
         let disturbance = |host: usize| {

@@ -46,7 +46,7 @@ pub(crate) fn add(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
         if fault.to_json()[kind.key]["same_datacenter_id"] == true && plan.servers() < frame.hosts {
             plan.faults.retain(|fault| fault.needs() != Needs::Nothing);
         }
-        plan.faults.push(ScheduledFault { at_ms, fault });
+        plan.faults.push(ScheduledFault::from_shared(at_ms, fault));
         at_ms += rng.between(5_000, 20_000);
     }
     plan.faults.sort_by_key(|fault| fault.at_ms);

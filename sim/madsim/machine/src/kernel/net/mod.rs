@@ -59,6 +59,11 @@ pub fn set_conditions(conditions: Conditions) {
     world::with(|world| world.network.conditions = conditions);
 }
 
+/// Adds `delay` to the latency of all packets between two hosts, in each direction.
+pub fn set_delay(one: Host, other: Host, delay: Duration) {
+    world::with(|world| world.network.delays.extend([((one, other), delay), ((other, one), delay)]));
+}
+
 /// Drops all packets from one host to another, until each such call has been followed by a call to [`mend`].
 pub fn cut(from: Host, to: Host) {
     world::with(|world| *world.network.cuts.entry((from, to)).or_default() += 1);
@@ -93,6 +98,8 @@ pub(crate) enum Protocol {
 #[derive(Default)]
 pub(crate) struct Network {
     conditions: Conditions,
+    /// The additional latency of each directed link that has any.
+    delays: BTreeMap<(Host, Host), Duration>,
     /// The number of cuts of each directed link.
     cuts: BTreeMap<(Host, Host), u32>,
     /// The directed links between hosts that share a machine.
@@ -189,14 +196,35 @@ impl World {
         from == to || self.hosts[to.0].is_powered && !is_cut && !self.chance(loss_ppm)
     }
 
-    /// Draws the time at which a packet arrives that is sent now.
-    fn arrival(&mut self) -> Duration {
+    /// Returns the additional latency between a host and an address.
+    fn delay(&self, host: Host, peer: SocketAddr) -> Duration {
+        let delays = &self.network.delays;
+        if delays.is_empty() {
+            return Duration::ZERO;
+        }
+        self.host_at(host, peer).and_then(|peer| delays.get(&(host, peer))).copied().unwrap_or_default()
+    }
+
+    /// Returns the additional latency of a connection.
+    fn stream_delay(&self, id: SocketId) -> Duration {
+        match self.network.sockets.get(&id) {
+            Some(Socket { host, kind: Kind::Stream(stream), .. }) => self.delay(*host, stream.peer),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Draws the time at which a packet arrives that is sent now, over a link with the additional latency `delay`.
+    fn arrival(&mut self, delay: Duration) -> Duration {
         let half = self.network.conditions.latency / 2;
-        time::elapsed() + half + self.up_to(half)
+        time::elapsed() + delay + half + self.up_to(half)
     }
 
     fn send(&mut self, packet: Packet) {
-        let at = self.arrival();
+        let delay = match &packet {
+            Packet::Datagram { host, from, .. } => self.delay(*host, *from),
+            Packet::Stream(id, _) => self.stream_delay(*id),
+        };
+        let at = self.arrival(delay);
         self.schedule(at, Event::Network(packet));
     }
 

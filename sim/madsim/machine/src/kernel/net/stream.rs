@@ -252,7 +252,7 @@ impl World {
     }
 
     fn push(&mut self, id: SocketId, segment: Segment) {
-        let due = self.arrival();
+        let due = self.arrival(self.stream_delay(id));
         let outgoing = &mut self.stream(id).outgoing;
         outgoing.push_back((due, segment));
         if outgoing.len() == 1 {
@@ -317,6 +317,7 @@ impl World {
         let from = self.socket(id).host;
         let (to, other) = self.stream(id).other.expect("only a connected socket should send");
         if !self.exchanges(from, to) {
+            let round_trip = self.stream_delay(id) * 2;
             let stream = self.stream(id);
             let Retransmission { since, count } =
                 stream.retransmission.unwrap_or(Retransmission { since: now, count: 0 });
@@ -325,7 +326,9 @@ impl World {
             if now >= deadline {
                 return self.fail(id, libc::ETIMEDOUT);
             }
-            return self.step_at(deadline.min(now + backoff(count)), id, Step::Transmit);
+            // Linux's first timeout is the round-trip time plus a minimum, and the backoff doubles both.
+            let pause = MAX_RETRANSMISSION.min(backoff(count) + round_trip * (1 << count.min(16)));
+            return self.step_at(deadline.min(now + pause), id, Step::Transmit);
         }
 
         self.stream(id).retransmission = None;
