@@ -7,7 +7,7 @@ use crate::sized;
 
 /// Runs a short plan with these faults, and returns its events.
 fn events(faults: &str) -> Vec<String> {
-    let plan = format!(r#"{{ "client_agents": 0, "duration": "5s", "recovery": "0s", "faults": [{faults}] }}"#);
+    let plan = format!(r#"{{ "raft_multiplier": 1, "duration": "5s", "recovery": "0s", "faults": [{faults}] }}"#);
     let client = json!({ "think": "200ms", "mix": { "watch": 0, "list": 60, "stale_percent": 0 } });
     let plan = sized(&plan, json!({ "clients": [client, client, client] }));
     let report = Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")).with_event_log(true).run();

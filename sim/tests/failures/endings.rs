@@ -33,7 +33,8 @@ fn upgrade_completes_after_the_recovery_and_before_the_final_scripts() {
 #[test]
 fn agent_that_is_down_until_the_faults_end_recovers_before_its_upgrade() {
     let events = events(&sized(
-        r#"{ "upgrade": {}, "clients": 0, "duration": "10s", "faults": [{ "at": "1ms", "crash": "n3", "for": "1m" }] }"#,
+        r#"{ "upgrade": {}, "raft_multiplier": 1, "clients": 0, "duration": "10s",
+             "faults": [{ "at": "1ms", "crash": "n3", "for": "1m" }] }"#,
         json!({ "duration": "3s", "recovery": "2s" }),
     ));
 

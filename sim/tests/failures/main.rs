@@ -12,6 +12,8 @@ mod plans;
 mod seeds;
 mod shrink;
 mod spelling;
+mod verdicts;
+mod zones;
 
 use std::path::{Path, PathBuf};
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::slow_writers;
 
 fn plan(faults: &Value) -> Value {
-    json!({ "clients": slow_writers(1), "duration": "7s", "recovery": "0s", "faults": faults })
+    json!({ "raft_multiplier": 1, "clients": slow_writers(1), "duration": "7s", "recovery": "0s", "faults": faults })
 }
 
 fn parse(plan: &Value) -> Plan {

@@ -116,7 +116,7 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
 
 #[test]
 fn page_of_a_passing_run_opens_on_the_faults() {
-    let plan = r#"{ "faults": [{ "at": "6s", "crash": "leader", "for": "2s" }] }"#;
+    let plan = r#"{ "raft_multiplier": 1, "faults": [{ "at": "6s", "crash": "leader", "for": "2s" }] }"#;
     let explanation = explain(&sized(plan, json!({ "clients": slow_writers(1), "recovery": "1s" })));
     assert!(explanation.page("").contains(r#""view":[5500000,10000000]"#));
     let without_faults = sized(r#"{ "clients": 0 }"#, json!({ "servers": 1 }));
@@ -150,7 +150,7 @@ fn shapes(scene: &Value, class: &str) -> Vec<(u64, std::ops::RangeInclusive<u64>
 #[test]
 fn timeline_tells_an_outage_from_a_healthy_period() {
     let scene = scene_of(
-        r#"{ "scenario": "locks", "duration": "6s", "recovery": "0s",
+        r#"{ "raft_multiplier": 1, "scenario": "locks", "duration": "6s", "recovery": "0s",
           "faults": [{ "at": "2s", "crash": "n1", "for": "2s" }, { "at": "2s", "crash": "n2", "for": "2s" }] }"#,
     );
     let covers = |class: &str, millis: u64| shapes(&scene, class).iter().any(|(_, span)| span.contains(&millis));
@@ -193,8 +193,8 @@ fn markup_is_escaped_in_the_page_and_the_picture() {
 
 #[test]
 fn lease_outlasts_a_partition_briefly_and_ends_with_a_crash() {
-    let plan =
-        r#"{ "clients": 0, "faults": [{ "at": "2s", "isolate": "leader" }, { "at": "5s", "crash": "leader" }] }"#;
+    let plan = r#"{ "raft_multiplier": 1, "clients": 0,
+          "faults": [{ "at": "2s", "isolate": "leader" }, { "at": "5s", "crash": "leader" }] }"#;
     let explanation = explain(&sized(plan, json!({ "duration": "7s", "recovery": "0s" })));
     let end = |event: &Event| if let Kind::Lease { until } = event.kind { Some(until) } else { None };
     let ends: Vec<Instant> = explanation.report().recording.events.iter().filter_map(end).collect();

@@ -83,7 +83,7 @@ fn broken_assumptions_are_reported_as_the_cause() {
         ),
         (r#"{ "duration": "1s", "network": { "latency": "1s" } }"#, "a round trip on the network takes about 2 s"),
     ] {
-        let explanation = explain(plan);
+        let explanation = explain(&plan.replacen('{', r#"{ "raft_multiplier": 1,"#, 1));
         let story = explanation.story();
         assert!(explanation.cause().is_some_and(|cause| cause.contains(expected)), "{story}");
         assert!(story.contains(expected) && explanation.picture().contains("Cause: "), "{story}");

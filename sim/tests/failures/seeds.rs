@@ -12,10 +12,10 @@ use crate::{quick_seed, sized};
 
 /// A short plan that passes.
 const CRASH: &str = r#"{ "scenario": "locks", "duration": "2s", "recovery": "0s", "clients": 1,
-  "faults": [{ "at": "1s", "crash": "leader", "for": "500ms" }] }"#;
+  "raft_multiplier": 1, "faults": [{ "at": "1s", "crash": "leader", "for": "500ms" }] }"#;
 
 /// A plan that fails with every seed, because the servers have no time to restart.
-const FAILING: &str = r#"{ "duration": "1s", "recovery": "0s", "clients": 0,
+const FAILING: &str = r#"{ "raft_multiplier": 1, "duration": "1s", "recovery": "0s", "clients": 0,
   "faults": [{ "at": "500ms", "power_loss": true, "for": "1m" }] }"#;
 
 /// Returns a temporary folder that contains `plan.json`.
@@ -97,7 +97,7 @@ fn skipped_faults_are_reported_by_their_names_in_the_plan() {
     let folder = folder_with(
         r#"{ "duration": "1s", "recovery": "0s", "clients": 0, "faults": [
           { "at": "500ms", "isolate": "n1", "for": "100ms" },
-          { "at": "500ms", "ambush": "a leader commits its own removal" }] }"#,
+          { "at": "500ms", "ambush": "a leader commits its own removal", "optional": true }] }"#,
     );
     let (_, printed) = lictor_sim(folder.path(), "swarm --plan plan.json --seeds 0..2 -v");
     assert_eq!(line_after(&printed, "skipped: "), "2 faults (ambush 2)");

@@ -52,7 +52,7 @@ fn saved_plan_stays_new_when_a_script_sets_old_keys() {
 #[test]
 fn old_plan_is_shrunk_to_the_current_spelling() {
     let folder = tempfile::tempdir().unwrap();
-    let failing = r#"{ "duration": "3s", "recovery": "0s", "clients": 0,
+    let failing = r#"{ "duration": "3s", "recovery": "0s", "clients": 0, "raft_multiplier": 1,
       "faults": [{ "at": "1s", "drift": "leader", "by": "-90%" }, { "at": "2s", "isolate": "leader" }] }"#;
     let short = json!({ "duration": "1s",
         "faults": [{ "at": "500ms", "drift": "leader", "by": "-90%" }, { "at": "550ms", "isolate": "leader" }] });

@@ -172,7 +172,7 @@ mod tests {
     /// Builds a violation of `rule` on the hosts n1 and n2, and returns its diagnosed cause. `drifts` holds each host's
     /// clock drift, in parts per million.
     fn cause(rule: &str, drifts: [i32; 3]) -> Option<String> {
-        let mut plan: Plan = "{}".parse().unwrap();
+        let mut plan: Plan = r#"{ "raft_multiplier": 1 }"#.parse().unwrap();
         plan.hosts.iter_mut().zip(drifts).for_each(|(host, drift)| host.drift_ppm = drift);
         let violation = Violation::new(rule, "").about([Subject::Host(0), Subject::Host(1)]);
         find(&plan, &Recording::default(), &violation, Instant::from_millis(5_000))
