@@ -35,8 +35,10 @@ pub enum Event {
     WriteEnded { agent: usize, id: u64, outcome: Outcome },
     /// The client of an agent has acquired a lock for which another client waits.
     LockAcquired { agent: usize, key: String },
-    /// The client of an agent has lost a lock against its will.
+    /// The client of an agent has lost such a lock against its will.
     LockLost { agent: usize, key: String },
+    /// A client has lost a lock whose takeover is not measured.
+    OtherLockLost,
     /// The client of an agent has read the healthy instances of the service, each given as the number of its agent.
     Discovered { agent: usize, instances: Vec<usize> },
 }

@@ -20,7 +20,7 @@ pub struct Figures {
     pub lock_takeover: Option<Period>,
     /// The locks that ended against their holder's will.
     pub lost_locks: u64,
-    /// Those of the lost locks whose holder's agent was not away.
+    /// The locks that the [`Application`](crate::Application) has lost although its own agent was not away.
     pub lost_locks_of_survivors: u64,
     /// The longest time for which discovery still returned the instance of an agent that was away.
     pub discovery_removal: Option<Period>,

@@ -47,13 +47,12 @@ impl Locks {
     /// Counts a loss, unless it has been counted.
     pub(crate) fn lose(&mut self, now: Duration, agent: usize, key: &str) {
         let away_since = self.away_since(now, agent);
-        if let Some(state) = self.states.get_mut(key) {
-            match *state {
-                State::Held { agent: holder, since } if holder == agent => {
-                    *state = State::Vacant { since: away_since.unwrap_or(now).max(since) };
-                }
-                _ => return,
+        let Some(state) = self.states.get_mut(key) else { return };
+        match *state {
+            State::Held { agent: holder, since } if holder == agent => {
+                *state = State::Vacant { since: away_since.unwrap_or(now).max(since) };
             }
+            _ => return,
         }
         self.lost += 1;
         self.lost_by_survivors += u64::from(away_since.is_none());

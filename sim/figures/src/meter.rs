@@ -77,6 +77,7 @@ impl Meter {
             Event::WriteEnded { agent, id, outcome } => self.end_write(agent, id, outcome),
             Event::LockAcquired { agent, key } => self.locks.acquire(now, agent, key),
             Event::LockLost { agent, key } => self.locks.lose(now, agent, &key),
+            Event::OtherLockLost => self.locks.lost += 1,
             Event::Discovered { agent, instances } => self.discovery.record_list(now, agent, instances, &self.away),
         }
 
@@ -104,10 +105,11 @@ impl Meter {
     }
 
     fn end_write(&mut self, agent: usize, id: u64, outcome: Outcome) {
-        let Some(write) = self.writes.remove(&(agent, id)) else { return };
+        // A driver may report only the end of a write whose wait says nothing about this datacenter.
+        let write = self.writes.remove(&(agent, id)).filter(|write| !write.is_excused);
         match outcome {
             Outcome::Committed => {
-                if !write.is_excused && self.started_at.is_some_and(|start| start <= write.sent) {
+                if let Some(write) = write.filter(|write| self.started_at.is_some_and(|start| start <= write.sent)) {
                     let latencies = if write.is_disturbed {
                         &mut self.latencies_some_away
                     } else {
@@ -118,7 +120,7 @@ impl Meter {
                 self.start();
                 self.outages.record_success();
             }
-            Outcome::Failed if !write.is_excused && !self.lacks_quorum => self.outages.record_failure(self.now),
+            Outcome::Failed if write.is_some() && !self.lacks_quorum => self.outages.record_failure(self.now),
             Outcome::Failed | Outcome::Inconclusive => {}
         }
     }
@@ -145,12 +147,6 @@ impl Meter {
     #[must_use]
     pub const fn is_failing(&self) -> bool {
         self.outages.is_failing()
-    }
-
-    /// Returns whether an outage is in progress.
-    #[must_use]
-    pub const fn is_blocked(&self) -> bool {
-        self.outages.is_blocked()
     }
 
     /// Returns the write outage so far. This is cheaper than [`figures`](Self::figures).

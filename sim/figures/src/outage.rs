@@ -86,10 +86,6 @@ impl Outages {
         self.failing_since.is_some()
     }
 
-    pub(crate) const fn is_blocked(&self) -> bool {
-        self.is_blocked
-    }
-
     /// Returns the longest outage, which is incomplete if it can still grow.
     pub(crate) fn longest(&self, now: Duration) -> Option<Period> {
         let longest = self.longest?;

@@ -351,7 +351,9 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
         tell!("{}", summary::of_run(&report.stats));
     }
     tell!("clients     {}", summary::losses(&report.stats, 12));
-    tell!("outage      {}", summary::outage(&report.stats));
+    for (label, text) in summary::figures(&report.stats) {
+        tell!("{label:<11} {text}");
+    }
     tell!("trace       {}", report.trace);
 
     let problem = untested(&report.stats.untested_faults(), &case.replay());
@@ -364,6 +366,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
     result["verdict"] = json!(verdict);
     result["raft_multiplier"] = json!(case.plan.raft_multiplier);
     result["seed"] = json!(report.seed);
+    result["figures"] = json!(report.stats.impact().figures);
     result["trace"] = json!(report.trace.to_string());
     result["failure"] = json!(report.failure.as_ref().map(|failure| case.failure_json(failure)));
     json_output::print(result);
@@ -427,7 +430,7 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<ExitCode, String> {
     let explanation = case.explain();
     tell!("{}", explanation.story());
     tell!("clients: {}", summary::losses(&explanation.report().stats, 9));
-    tell!("outage:  {}", summary::outage(&explanation.report().stats));
+    tell!("outage:  {}", summary::figures(&explanation.report().stats)[0].1);
     if let Some(faults) = summary::skipped(&explanation.report().stats) {
         tell!("skipped: {faults}; `{} -v` gives the reasons", case.replay());
     }

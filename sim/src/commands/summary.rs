@@ -4,14 +4,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use indicatif::HumanCount;
-use lictor_core::time::Instant;
-use lictor_sim::stats::{Counts, Stats, span};
-
-/// The description of the longest outage.
-pub(crate) const OUTAGE: &str = "longest time without a successful write";
-
-/// The description of a run that can have no outage.
-pub(crate) const NO_WRITES: &str = "not measured, because no client tried to write";
+use lictor_figures::Line;
+use lictor_sim::stats::{Counts, Stats};
 
 /// The number of workloads up to which each gets a line of its own.
 const MAX_WORKLOAD_LINES: usize = 4;
@@ -57,12 +51,14 @@ pub(crate) fn losses(stats: &Stats, column: usize) -> String {
     text
 }
 
-/// Describes the longest outage of a run.
-pub(crate) fn outage(stats: &Stats) -> String {
-    let Some(outage) = &stats.impact().longest_outage else { return NO_WRITES.to_owned() };
-    let start = outage.start.since(Instant::ZERO).as_secs_f64();
-    let place = outage.datacenter.as_ref().map_or_default(|name| format!(" in {name}"));
-    format!("{OUTAGE}: {}, starting at {start:.3} s{place}", span(outage.length))
+/// Describes the times that a run has measured. The first line is the outage.
+pub(crate) fn figures(stats: &Stats) -> Vec<Line> {
+    let impact = stats.impact();
+    let mut lines = impact.figures.lines();
+    if let Some(name) = impact.longest_outage.as_ref().and_then(|outage| outage.datacenter.as_ref()) {
+        lines[0].1 += &format!(" in {name}");
+    }
+    lines
 }
 
 /// Lists the skipped faults, as in `3 faults (move 1, wipe 2)`. Returns `None` if no fault was skipped.

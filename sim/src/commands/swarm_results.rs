@@ -1,13 +1,12 @@
 //! Collects the results of a swarm while it runs, so that they can be printed at its end or after Ctrl-C.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use indicatif::ProgressBar;
+use lictor_figures::Runs;
 use lictor_sim::Report;
-use lictor_sim::stats::{Stats, span};
+use lictor_sim::stats::Stats;
 use serde_json::{Value, json};
 
 use crate::seed_options::UNTESTABLE;
@@ -25,8 +24,7 @@ pub(crate) struct Batch {
     /// The multiplier of a plan file, or `None` for a scenario, whose seeds draw their own.
     raft_multiplier: Option<u32>,
     stats: Stats,
-    /// The longest outage of each run that had writes, with the run's seed.
-    outages: Vec<(Duration, u64)>,
+    figures: Runs,
     /// The failures in their JSON form, by seed.
     failures: BTreeMap<u64, Value>,
     /// The progress bar, until the totals have been printed.
@@ -40,20 +38,8 @@ impl Batch {
 
     pub(crate) fn add(&mut self, report: &Report, failure: Option<Value>) {
         self.stats += &report.stats;
-        self.outages.extend(report.stats.impact().longest_outage.as_ref().map(|outage| (outage.length, report.seed)));
+        self.figures.add(report.seed, report.stats.impact().figures);
         self.failures.extend(failure.map(|failure| (report.seed, failure)));
-    }
-
-    fn median_outage(&self) -> Option<Duration> {
-        let mut lengths: Vec<Duration> = self.outages.iter().map(|(length, _)| *length).collect();
-        lengths.sort_unstable();
-        let upper = *lengths.get(lengths.len() / 2)?;
-        Some((lengths[(lengths.len() - 1) / 2] + upper) / 2)
-    }
-
-    /// Returns the longest outage, and the lowest seed that had it.
-    fn worst(&self) -> Option<(Duration, u64)> {
-        self.outages.iter().copied().max_by_key(|(length, seed)| (*length, Reverse(*seed)))
     }
 
     /// Prints the impact of a plan file's faults. The seeds of a scenario differ too much for a comparison.
@@ -61,11 +47,12 @@ impl Batch {
         let Some(multiplier) = self.raft_multiplier.filter(|_| self.stats.runs > 0) else { return };
         complain!("timing:  raft multiplier {multiplier}");
         complain!("clients: {}", summary::losses(&self.stats, 9));
-        let Some((median, (length, seed))) = self.median_outage().zip(self.worst()) else {
-            return complain!("outage:  {}", summary::NO_WRITES);
-        };
-        complain!("outage:  {}: median {}, worst {} (seed {seed})", summary::OUTAGE, span(median), span(length));
-        complain!("worst:   lictor-sim explain {} --seed {seed}", self.options);
+        for (label, text) in self.figures.lines() {
+            complain!("{label}:{:1$}{text}", "", 8 - label.len());
+        }
+        if let Some(outages) = self.figures.outages() {
+            complain!("worst:   lictor-sim explain {} --seed {}", self.options, outages.worst_seed);
+        }
     }
 
     fn to_json(&self) -> Value {
@@ -73,8 +60,10 @@ impl Batch {
         fields["name"] = json!(self.name);
         fields["seeds"] = json!(self.stats.runs);
         fields["raft_multiplier"] = json!(self.raft_multiplier);
-        fields["median_outage_seconds"] = json!(self.median_outage().map(json_output::seconds));
-        fields["worst_seed"] = json!(self.worst().map(|(_, seed)| seed));
+        let outages = self.figures.outages();
+        fields["median_outage_seconds"] = json!(outages.map(|outages| json_output::seconds(outages.median)));
+        fields["worst_seed"] = json!(outages.map(|outages| outages.worst_seed));
+        fields["figures"] = json!(self.is_file.then_some(&self.figures));
         fields["failures"] = self.failures.values().cloned().collect();
         fields
     }

@@ -6,6 +6,7 @@ use std::ops::AddAssign;
 
 use lictor_core::raft::MessageKind;
 use lictor_core::time::{Duration, Instant};
+pub use lictor_figures::{Figures, Latency, Period};
 
 pub use crate::world::event_log::text::span;
 pub use crate::world::tally::RuleCount;
@@ -136,6 +137,8 @@ pub struct Impact {
     pub lost_locks: u64,
     /// The locks whose session a workload has let expire or has invalidated on purpose.
     pub abandoned_locks: u64,
+    /// The figures that both simulators measure. For several datacenters or runs, each time is the worst one.
+    pub figures: Figures,
 }
 
 /// A time in which clients tried to write, and no write succeeded. Outages are ordered by their length.
@@ -160,6 +163,7 @@ impl AddAssign<&Self> for Impact {
         }
         self.lost_locks += other.lost_locks;
         self.abandoned_locks += other.abandoned_locks;
+        self.figures += &other.figures;
     }
 }
 

@@ -472,6 +472,19 @@ const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
+        name: "steady",
+        about: "an application beside each agent that writes, holds a lock and watches a service, to measure what faults cost",
+        preset: Preset {
+            servers: &[3, 3, 5],
+            client_agents: ClientAgents::None,
+            multipliers: &[5],
+            small_in: None,
+            workloads: &["steady"],
+            is_pooled: true,
+            ..BASE
+        },
+    },
+    Scenario {
         name: "bench",
         about: "a fixed setup of five servers and five clients, for benchmarking the simulator",
         preset: Preset {

@@ -39,8 +39,6 @@ pub(super) struct Observer {
     /// The longest time that a guest's session can keep a key unavailable. It is measured from the session's last
     /// renewal to the end of its lock delay.
     pub(super) longest_session: Duration,
-    /// Number of locks that guests lost because a session ended.
-    pub(super) losses: u64,
 }
 
 impl Observer {
@@ -56,7 +54,6 @@ impl Observer {
             held: BTreeMap::new(),
             semaphores: BTreeMap::new(),
             longest_session: Duration::ZERO,
-            losses: 0,
         }
     }
 
@@ -186,7 +183,6 @@ impl Observer {
                 Some(End::Destroyed) => loses("was destroyed"),
                 Some(End::Invalidated) => loses("was invalidated by a node failure or a failed health check"),
             };
-            self.losses += u64::from(end.is_some());
             self.story.add(world, at, guest, topic, text);
         }
         if let Some(session) = holder {

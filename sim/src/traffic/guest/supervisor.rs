@@ -44,8 +44,6 @@ counts! {
         cuts: "cuts",
         /// Replies that were dropped after the write was applied.
         dropped: "dropped replies",
-        /// Locks that were lost because a session ended.
-        losses: "lost locks",
     }
 }
 
@@ -443,14 +441,15 @@ impl Supervisor {
     }
 
     /// Ends a guest's process, and schedules its next start after `downtime`.
-    fn kill(&mut self, world: &mut World, guest: usize, downtime: Option<Duration>) {
+    pub(crate) fn kill(&mut self, world: &mut World, guest: usize, downtime: Option<Duration>) {
         let (member, starts_at) = (&mut self.guests[guest], downtime.map(|downtime| world.now() + downtime));
         (member.is_running, member.paused_until, member.starts_at) = (false, None, starts_at);
         self.control(world, |runtime| runtime.kill(guest));
         starts_at.into_iter().for_each(|at| self.schedule(world, at, Step::Recover(guest)));
     }
 
-    fn start(&mut self, world: &mut World, guest: usize) {
+    /// Starts a new process of a guest.
+    pub(crate) fn start(&mut self, world: &mut World, guest: usize) {
         let member = &mut self.guests[guest];
         (member.is_running, member.running_since) = (true, world.now());
         member.generation += 1;
@@ -581,6 +580,6 @@ impl Workload for Supervisor {
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![("guests", GuestCounts { losses: self.observer.losses, ..self.counts }.named())]
+        vec![("guests", self.counts.named())]
     }
 }

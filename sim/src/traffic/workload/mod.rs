@@ -51,6 +51,7 @@ pub(crate) mod scaling;
 pub(crate) mod server_names;
 mod service_watchers;
 mod sessions;
+mod steady;
 mod text;
 mod timers;
 pub mod tokens;
@@ -147,6 +148,7 @@ const KINDS: &[&Kind] = &[
     &server_names::KIND,
     &enrollment::KIND,
     &handshakes::KIND,
+    &steady::KIND,
 ];
 
 /// Builds the workloads of a plan.

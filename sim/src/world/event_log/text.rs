@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 use std::ops::Range;
 
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Instant;
+pub use lictor_figures::span;
 use textwrap::{Options, WordSplitter};
 
 use super::HostName;
@@ -148,24 +149,6 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<Cow<'_, str>> {
     textwrap::wrap(text, Options::new(width).break_words(false).word_splitter(WordSplitter::NoHyphenation))
 }
 
-/// Formats a duration with about three significant digits.
-#[must_use]
-pub fn span(duration: Duration) -> String {
-    let (value, unit) = match duration.as_micros() {
-        ..1_000 => return format!("{} µs", duration.as_micros()),
-        1_000..1_000_000 => (duration.as_secs_f64() * 1e3, "ms"),
-        _ => (duration.as_secs_f64(), "s"),
-    };
-    let scale = if value < 10.0 {
-        100.0
-    } else if value < 100.0 {
-        10.0
-    } else {
-        1.0
-    };
-    format!("{} {unit}", (value * scale).round() / scale)
-}
-
 /// Formats a time in seconds, with millisecond precision.
 pub(crate) fn seconds(at: Instant) -> String {
     let ms = at.as_nanos() / 1_000_000;
@@ -179,6 +162,8 @@ pub(crate) fn percent(ppm: impl Into<f64>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bytes::Bytes;
 
     use super::*;

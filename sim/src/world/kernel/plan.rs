@@ -322,6 +322,9 @@ pub const PREFIXES: [&str; 5] = ["", "a", "a/", "c/", "b"];
 /// The key under which a plan's `workloads` map stores the settings of the guest programs.
 pub(crate) const GUESTS: &str = "guests";
 
+/// The key of the workload that measures every figure.
+pub(crate) const STEADY: &str = "steady";
+
 /// The key of [`Plan::max_outage`] in a plan file.
 pub(crate) const MAX_OUTAGE: &str = "max_outage";
 

@@ -70,7 +70,7 @@ async fn release(client: &mut Client, agent: usize, session: &str, start: Durati
     // A restore frees the lock on purpose.
     if is_lost && !run.restores.has_held_since(start) {
         run.recorder.note(&run.agents[agent].name, format_args!("session {session} has lost its lock"));
-        measure::observe(&run, Event::LockLost { agent, key: KEY.to_owned() });
+        measure::observe(&run, Event::OtherLockLost);
     }
 }
 

@@ -65,7 +65,7 @@ pub(in crate::simulation) fn follow_power(run: &Rc<Run>) {
 }
 
 async fn run_application(run: Rc<Run>, agent: usize) {
-    let zones: Vec<_> = (0..run.agents.len()).map(|_| ()).collect();
+    let zones: Vec<_> = (0..run.agents.len()).map(|host| run.plan.zones.of(host)).collect();
     let application = Application::new(agent, &zones, run.plan.seed);
     let (sender, mut messages) = mpsc::unbounded_channel();
     spawn_local(async move {

@@ -7,6 +7,7 @@ use lictor_core::api::{Request, Response, session};
 use lictor_core::exec::layout::DEFAULT_PREFIX;
 use lictor_core::id::SessionId;
 use lictor_core::store::Command;
+use lictor_figures::{Event, KEY_PREFIX};
 
 use crate::world::kernel::oracle::model::Version;
 use crate::world::kernel::{Answer, World};
@@ -42,16 +43,20 @@ impl World {
         }
     }
 
-    /// Fills in the totals. The keys of remote execution are not locks.
+    /// Reports the lost locks to the meter, and counts the abandoned ones. The keys of remote execution are not locks, and
+    /// the application of `steady` reports its own.
     pub(super) fn count_ended_locks(&mut self) {
         let model = &self.record.model;
-        let keys = model.all_keys().filter(|key| !key.starts_with(DEFAULT_PREFIX.as_bytes()));
-        let changes = keys.flat_map(|key| model.versions(key).windows(2));
+        let is_lock =
+            |key: &[u8]| ![DEFAULT_PREFIX, KEY_PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+        let changes = model.all_keys().filter(|key| is_lock(key)).flat_map(|key| model.versions(key).windows(2));
         let endings: Vec<Ending> = changes.filter_map(|pair| self.ending(&pair[0], &pair[1])).collect();
-
-        let count = |wanted: Ending| endings.iter().filter(|ending| **ending == wanted).count() as u64;
-        self.stats.impact.lost_locks = count(Ending::Lost);
-        self.stats.impact.abandoned_locks = count(Ending::Abandoned);
+        for ending in endings {
+            match ending {
+                Ending::Lost => self.tell_meter(Event::OtherLockLost),
+                Ending::Abandoned => self.stats.impact.abandoned_locks += 1,
+            }
+        }
     }
 
     /// Returns how a lock has ended between two versions of its key, or `None` if it has not, or by request.

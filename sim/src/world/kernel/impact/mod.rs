@@ -1,13 +1,8 @@
-//! Measures the impact of a run's faults on its clients: outages, failed requests and lost locks.
+//! Measures the impact of a run's faults on its clients. `lictor-figures` computes the figures from the events that this
+//! module reports, and the module counts the failed requests itself.
 //!
-//! An *outage* is a time without a successful write, for which the datacenter is to blame. The gaps between the clients'
-//! writes alone would mislead, because a few simulated clients soon all wait in blocking queries, or at one isolated
-//! agent. An outage therefore lasts while one of these holds:
-//!
-//! - No agent that has received writes reaches a leader with a quorum. This counts from a writing client's next request.
-//!   With exact faults, it also counts while such a client waits in a blocking query.
-//! - A write waits at an agent that does reach such a leader, or the writes at such agents keep failing.
-//! - The last write has failed, and the servers still lack room.
+//! The simulator sees inside the agents, so it reports a quorum only while a leader can commit. It can thus measure an
+//! outage although its few clients all wait in blocking queries.
 //!
 //! The measurement covers the time from the cluster's start-up until the clients stop. It does not affect the run.
 
@@ -18,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::{Duration, Instant};
+use lictor_figures::{Event, Outcome, Topology};
 
-use super::plan::{MAX_OUTAGE, OUTAGE_RULE, Plan};
+use super::plan::{OUTAGE_RULE, Plan, STEADY};
 use super::remote::datacenter_name;
 use super::{Answer, CheckOutcome, OpenCall, World, log_event};
-use crate::world::event_log::text::{seconds, span};
+use crate::world::event_log::text::span;
 use crate::world::event_log::{Kind, name};
 use crate::world::stats::Outage;
 use crate::world::tally;
@@ -42,34 +38,24 @@ const GIVES_UP_AFTER: Duration = Duration::from_secs(2);
 pub(crate) struct Meter {
     /// The longest outage that the plan allows.
     pub(crate) bound: Option<Duration>,
-    stage: Stage,
+    figures: lictor_figures::Meter,
+    is_stopped: bool,
     next_look: Instant,
     /// The key clients, and others that have sent a request, by workload and number. The value is true for a writer.
     clients: BTreeMap<(usize, usize), bool>,
-    /// The hosts that have received a write.
+    /// The hosts whose presence matters, because they have received a write or run the application of `steady`.
     hosts: BTreeSet<usize>,
     open: BTreeMap<CallId, Pending>,
-    /// The start of the current outage.
-    blocked_since: Option<Instant>,
-    /// The start of an outage that continues if the next write fails too.
-    failing_since: Option<Instant>,
     /// The sessions whose clients do not try to keep them.
     abandoned: BTreeSet<SessionId>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
-    #[default]
-    StartUp,
-    Measuring,
-    Stopped,
 }
 
 /// A measured request that has no answer yet.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
-    /// The host, if a writing client expects a prompt answer from this datacenter alone.
-    waits_at: Option<usize>,
+    host: usize,
+    /// Whether a writing client expects a prompt answer from this datacenter alone.
+    waits: bool,
     /// The commit index at the start, if the request is a write to this datacenter.
     writes_after: Option<Index>,
 }
@@ -78,8 +64,14 @@ impl Meter {
     pub(super) fn new(plan: &Plan) -> Self {
         // The key clients are the first workload in every plan.
         let clients = plan.clients.iter().enumerate().map(|(number, client)| ((0, number), client.mix.writes()));
-        Self { bound: plan.max_outage, clients: clients.collect(), ..Self::default() }
+        let hosts = if plan.has(STEADY) { 0..plan.hosts.len() } else { 0..0 };
+        Self { bound: plan.max_outage, clients: clients.collect(), hosts: hosts.collect(), ..Self::default() }
     }
+}
+
+/// Returns the ID of a call's write. These IDs descend, because those of the workload `steady` ascend from 0.
+const fn write_id(call: CallId) -> u64 {
+    u64::MAX - call.0
 }
 
 impl World {
@@ -88,24 +80,34 @@ impl World {
         self.running.filter(|workload| self.has_clients() && self.directed.is_none() && self.names[*workload] != FLOOD)
     }
 
+    /// Records a client's event, after the state of the cluster that may explain it.
+    pub(crate) fn measure_event(&mut self, event: Event) {
+        self.look_at_cluster();
+        self.tell_meter(event);
+    }
+
+    fn tell_meter(&mut self, event: Event) {
+        if !self.meter.is_stopped {
+            self.meter.figures.observe(self.now.since(Instant::ZERO), event);
+        }
+    }
+
     /// Records that the running workload has sent a request. `is_remote` says that it goes through another datacenter.
     pub(super) fn measure_call(&mut self, id: CallId, open: &OpenCall, is_remote: bool) {
         let Some(workload) = self.measured_workload().filter(|_| !open.is_hostile) else { return };
         let is_for_here = open.call.datacenter.as_ref().is_none_or(|name| *name == self.hosts[0].config.datacenter);
-        let is_write = is_for_here && requests::is_write(&open.call.request);
+        // The application of `steady` reports its own writes.
+        let is_write = is_for_here && requests::is_write(&open.call.request) && self.names[workload] != STEADY;
 
         let is_writer = self.meter.clients.entry((workload, open.client)).or_default();
         *is_writer |= is_write;
         let is_idle = requests::may_block(&open.call.request) && !self.has_exact_faults;
         let waits = *is_writer && is_for_here && !is_remote && !is_idle;
-        if is_write {
+        let writes_after = is_write.then(|| self.record.raft.commit());
+        self.meter.open.insert(id, Pending { host: open.host, waits, writes_after });
+        if is_write && waits {
             self.meter.hosts.insert(open.host);
-        }
-        let pending =
-            Pending { waits_at: waits.then_some(open.host), writes_after: is_write.then(|| self.record.raft.commit()) };
-        self.meter.open.insert(id, pending);
-        if is_write {
-            self.follow_outage(false);
+            self.measure_event(Event::WriteSent { agent: open.host, id: write_id(id) });
         }
     }
 
@@ -115,7 +117,9 @@ impl World {
         let Some(workload) = self.measured_workload() else { return };
         // An unknown client may have nothing to send.
         let Some(&is_writer) = self.meter.clients.get(&(workload, client)) else { return };
-        self.follow_outage(is_writer);
+        if is_writer {
+            self.measure_event(Event::WriterWaits);
+        }
         self.count_request(Some(requests::AGENT_IS_DOWN), |world| {
             format!("{} client {client} cannot connect to {}", world.names[workload], name(host))
         });
@@ -126,8 +130,10 @@ impl World {
         let has_timed_out = |open: &OpenCall| {
             !requests::may_block(&open.call.request) && self.now.since(open.invoked) >= GIVES_UP_AFTER
         };
-        if !self.open_call(id).is_some_and(has_timed_out) {
-            self.meter.open.remove(&id);
+        if !self.open_call(id).is_some_and(has_timed_out)
+            && let Some(Pending { host, writes_after: Some(_), .. }) = self.meter.open.remove(&id)
+        {
+            self.measure_event(Event::WriteEnded { agent: host, id: write_id(id), outcome: Outcome::Inconclusive });
         }
     }
 
@@ -143,23 +149,19 @@ impl World {
         let Some(commit) = pending.writes_after else { return };
 
         // A check-and-set that returns false has gone through the log too. An answer without a commit proves nothing.
-        if matches!(answer, Answer::Reply(Ok(_))) && self.record.raft.commit() > commit {
-            self.record_outage();
-            self.meter.stage = Stage::Measuring;
-            self.meter.blocked_since = None;
-            self.meter.failing_since = None;
-        } else if has_failed
-            && pending.waits_at.zip(self.working_leader()).is_some_and(|(host, leader)| self.reaches(host, leader))
-        {
-            self.meter.failing_since = self.meter.failing_since.or(self.meter.blocked_since);
-            self.meter.blocked_since = self.meter.failing_since;
-        }
-        self.follow_outage(false);
+        let outcome = if matches!(answer, Answer::Reply(Ok(_))) && self.record.raft.commit() > commit {
+            Outcome::Committed
+        } else if has_failed {
+            Outcome::Failed
+        } else {
+            Outcome::Inconclusive
+        };
+        self.measure_event(Event::WriteEnded { agent: pending.host, id: write_id(id), outcome });
     }
 
     /// Counts a request that has ended. If it has failed, logs the cause and the result of `describe`.
     fn count_request(&mut self, cause: Option<&'static str>, describe: impl FnOnce(&Self) -> String) {
-        if self.meter.stage != Stage::Measuring {
+        if self.meter.is_stopped || !self.meter.figures.has_started() {
             return;
         }
         let impact = &mut self.stats.impact;
@@ -174,73 +176,92 @@ impl World {
     /// Continues the measurement after an event. Fails once an outage that exceeds the plan's bound is over, so that the
     /// violation states its whole length.
     pub(super) fn measure_step(&mut self) -> CheckOutcome {
-        if self.meter.stage == Stage::Stopped || self.directed.is_some() {
+        if self.meter.is_stopped || self.directed.is_some() {
             return Ok(());
         }
         if !self.has_clients() {
             self.stop_measuring();
         } else if self.now >= self.meter.next_look {
-            self.follow_outage(false);
+            self.look_at_cluster();
+            self.publish_outage();
         }
 
-        let Some((bound, outage)) = self.meter.bound.zip(self.stats.impact.longest_outage.as_ref()) else {
-            return Ok(());
-        };
-        let is_stopped = self.meter.stage == Stage::Stopped;
-        let is_over = self.meter.blocked_since != Some(outage.start) && self.meter.failing_since != Some(outage.start);
-        if outage.length <= bound || !(is_over || is_stopped) {
-            return Ok(());
-        }
-        let end = outage.start + outage.length;
-        let text = format!(
-            "no write succeeded for {}, from {} s to {} s, but `{MAX_OUTAGE}` is {}",
-            span(outage.length),
-            seconds(outage.start),
-            seconds(end),
-            span(bound)
-        );
-        let violation = Violation::new(OUTAGE_RULE, text)
-            .with_line(outage.start, "the outage begins")
-            .with_line(outage.start + bound, format!("the outage exceeds {}", span(bound)))
-            .with_line(end, if is_over { "the outage ends" } else { "the clients stop during the outage" });
+        let Some(bound) = self.meter.bound else { return Ok(()) };
+        let Some(outage) = self.meter.figures.excessive_outage(bound, self.meter.is_stopped) else { return Ok(()) };
+        self.publish_figures();
+        let start = Instant::ZERO + outage.start;
+        let ending = if outage.is_complete { "the outage ends" } else { "the clients stop during the outage" };
+        let violation = Violation::new(OUTAGE_RULE, outage.describe_excess(bound))
+            .with_line(start, "the outage begins")
+            .with_line(start + bound, format!("the outage exceeds {}", span(bound)))
+            .with_line(start + outage.length, ending);
         self.finder.get_or_insert("Outages");
         Err(violation.into())
     }
 
     /// Ends the measurement. Sessions that expire because their clients have stopped do not count as lost locks.
     pub(super) fn stop_measuring(&mut self) {
-        if std::mem::replace(&mut self.meter.stage, Stage::Stopped) == Stage::Stopped {
+        if self.meter.is_stopped {
             return;
         }
-        self.record_outage();
-        self.meter.open.clear();
+        self.meter.figures.advance(self.now.since(Instant::ZERO));
         self.count_ended_locks();
+        self.publish_figures();
+        self.meter.is_stopped = true;
+        self.meter.open.clear();
         if self.meter.bound.is_some() {
             tally::checked(OUTAGE_RULE);
         }
     }
 
-    /// Starts, extends or ends the current outage. `is_refused` says that a writing client has just failed to connect.
-    fn follow_outage(&mut self, is_refused: bool) {
-        self.meter.next_look = self.now + RESOLUTION;
-        if self.meter.stage == Stage::StartUp && self.is_start_up_over() {
-            self.meter.stage = Stage::Measuring;
+    /// Copies all figures to the run's statistics.
+    fn publish_figures(&mut self) {
+        self.publish_outage();
+        let impact = &mut self.stats.impact;
+        impact.figures = self.meter.figures.figures();
+        impact.lost_locks = impact.figures.lost_locks;
+    }
+
+    /// Copies the outage to the run's statistics, so that a run that fails at any time reports it.
+    fn publish_outage(&mut self) {
+        let outage = self.meter.figures.write_outage();
+        let impact = &mut self.stats.impact;
+        if impact.figures.write_outage != outage {
+            impact.figures.write_outage = outage;
+            impact.longest_outage = outage.map(|outage| Outage {
+                length: outage.length,
+                start: Instant::ZERO + outage.start,
+                datacenter: self.plan.datacenter.as_ref().map(|place| datacenter_name(place.number)),
+            });
         }
-        let waiting = || self.meter.open.values().filter(|pending| pending.waits_at.is_some());
-        let has_demand = is_refused || self.meter.blocked_since.is_some() || waiting().next().is_some();
-        if self.meter.stage != Stage::Measuring || !has_demand {
-            return;
+    }
+
+    /// Tells the meter which agents are away, whether a leader can commit, and whether a writer waits.
+    fn look_at_cluster(&mut self) {
+        self.meter.next_look = self.now + RESOLUTION;
+        if !self.meter.figures.has_started() && self.is_start_up_over() {
+            self.tell_meter(Event::Started);
         }
 
-        let is_blocked = self.working_leader().is_none_or(|leader| {
-            let mut writes = waiting().filter_map(|pending| pending.writes_after.and(pending.waits_at));
-            let is_connected = |host: usize| self.reaches(host, leader);
-            let hosts = &self.meter.hosts;
-            let would_fail = self.meter.failing_since.is_some() && self.lacks_room(leader);
-            would_fail || writes.any(is_connected) || !(hosts.is_empty() || hosts.iter().copied().any(is_connected))
-        });
-        self.record_outage();
-        self.meter.blocked_since = is_blocked.then(|| self.meter.blocked_since.unwrap_or(self.now));
+        let leader = self.working_leader();
+        for (agent, is_away) in self.changes_of_presence(leader) {
+            self.tell_meter(Event::Presence { agent, is_away });
+        }
+        let is_refusing = self.meter.figures.is_failing() && leader.is_some_and(|leader| self.lacks_room(leader));
+        self.tell_meter(Event::Quorum { exists: leader.is_some() && !is_refusing });
+        if is_refusing || leader.is_none() && self.meter.open.values().any(|pending| pending.waits) {
+            self.tell_meter(Event::WriterWaits);
+        }
+    }
+
+    /// Returns the hosts that have gone away or have returned, each with whether it is away.
+    fn changes_of_presence(&self, leader: Option<usize>) -> Vec<(usize, bool)> {
+        let voters: Vec<usize> =
+            if leader.is_none() { self.servers().map(|(host, _)| host).collect() } else { Vec::new() };
+        let topology = Topology { voters: &voters, is_linked: |one: usize, other: usize| self.is_linked(one, other) };
+        let is_away = |host| leader.map_or_else(|| topology.is_away(host), |leader| !self.reaches(host, leader));
+        let states = self.meter.hosts.iter().map(|host| (*host, is_away(*host)));
+        states.filter(|(host, is_away)| *is_away != self.meter.figures.is_away(*host)).collect()
     }
 
     /// Returns whether full disks or the limits of an overload may keep a leader from accepting writes.
@@ -258,16 +279,6 @@ impl World {
         };
         let is_electing = || self.record.raft.elections == 0 && self.servers().any(|(host, _)| has_majority(host));
         is_overdue || !self.stats.faults.is_empty() && !is_electing()
-    }
-
-    /// Keeps the current outage if it is the longest so far.
-    fn record_outage(&mut self) {
-        let Some(start) = self.meter.blocked_since else { return };
-        let length = self.now.since(start);
-        if self.stats.impact.longest_outage.as_ref().is_none_or(|longest| longest.length < length) {
-            let datacenter = self.plan.datacenter.as_ref().map(|place| datacenter_name(place.number));
-            self.stats.impact.longest_outage = Some(Outage { length, start, datacenter });
-        }
     }
 
     /// Returns the leader, if it has committed an entry of its term and reaches a majority of the voters.
