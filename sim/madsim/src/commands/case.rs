@@ -72,6 +72,39 @@ pub(super) struct Case {
     pub(super) stem: String,
 }
 
+/// A user's configuration.
+pub(super) struct Configs {
+    pub(super) files: UserConfigs,
+    /// The options that select `files`, each with a leading space.
+    options: String,
+}
+
+impl Configs {
+    /// Reads the files of both roles, and says what the simulation changes in them.
+    pub(super) fn load(servers: &[PathBuf], client_agents: &[PathBuf]) -> Result<Self, String> {
+        let (files, changes) = UserConfigs::load(servers, client_agents)?;
+        let is_repeated = |change: &String| servers == client_agents && change.starts_with("--client-config");
+        for change in changes.iter().filter(|change| !is_repeated(change)) {
+            complain!("{change}");
+        }
+
+        let servers = servers.iter().map(|path| format!(" --config {}", quoted(path)));
+        let client_agents = client_agents.iter().map(|path| format!(" --client-config {}", quoted(path)));
+        Ok(Self { files, options: servers.chain(client_agents).collect() })
+    }
+
+    /// Returns the case of `plan`, which is saved at `path` and runs with this configuration.
+    pub(super) fn case(&self, plan: Plan, path: &Path) -> Case {
+        Case {
+            plan,
+            configs: self.files.clone(),
+            plan_options: format!("--plan {}", quoted(path)),
+            config_options: self.options.clone(),
+            stem: path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
+        }
+    }
+}
+
 impl SourceArgs {
     /// Reads the files that the options name, and says what the simulation changes in the configuration.
     pub(super) fn load(&self) -> Result<Source, String> {
@@ -86,17 +119,11 @@ impl SourceArgs {
                 (Origin::Scenario(scenario, self.agents.map(usize::from)), Vec::new())
             }
         };
-        let (configs, changes) = UserConfigs::load(&self.config, &self.client_config)?;
-        for change in changes {
-            complain!("{change}");
-        }
+        let configs = Configs::load(&self.config, &self.client_config)?;
         if matches!(&origin, Origin::File(_, plan) if plan.client_agents == 0) && !self.client_config.is_empty() {
             complain!("warning: --client-config has no effect, because the plan sets no `client_agents`");
         }
-
-        let servers = self.config.iter().map(|path| format!(" --config {}", quoted(path)));
-        let clients = self.client_config.iter().map(|path| format!(" --client-config {}", quoted(path)));
-        Ok(Source { origin, configs, required, config_options: servers.chain(clients).collect() })
+        Ok(Source { origin, configs: configs.files, required, config_options: configs.options })
     }
 }
 

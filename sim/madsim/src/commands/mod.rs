@@ -6,9 +6,11 @@ macro_rules! tell {
 }
 
 mod case;
+mod parallel;
 mod run;
 mod shrink;
 mod swarm;
+mod whatif;
 
 use std::num::NonZero;
 use std::process::ExitCode;
@@ -35,6 +37,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Say whether a cluster survives the loss of a machine or a zone, and for how long writes, locks and discovery suffer
+    Whatif(whatif::Args),
     /// Run one seed, or a plan from a file
     Run(run::Args),
     /// Run many seeds of a scenario or a plan file in parallel, and report whether they pass
@@ -52,6 +56,7 @@ pub(crate) fn main() -> Result<ExitCode, String> {
     let command = Cli::parse().command;
     interrupt::listen();
     let ended = match command {
+        Command::Whatif(args) => whatif::run(&args),
         Command::Run(args) => run::run(&args),
         Command::Swarm(args) => swarm::run(&args),
         Command::Shrink(args) => shrink::run(&args),

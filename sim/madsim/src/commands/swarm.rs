@@ -1,19 +1,17 @@
 //! `lictor-madsim swarm`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::StepBy;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
 use lictor_figures::Runs;
 use serde_json::{Value, json};
 
 use super::case::{Source, SourceArgs};
-use super::{INTERRUPTED, jobs, shrink};
+use super::{INTERRUPTED, jobs, parallel, shrink};
 use crate::job::{self, Stopped};
 use crate::report::{Report, Totals, count};
 use crate::seed_options::{
@@ -152,47 +150,52 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     }
 }
 
-/// Runs the seeds in ascending order, with a progress bar.
-fn run_seeds(args: &Args, source: &Source, seeds: &Range<u64>) -> Results {
-    let time_limit = args.time_limit.or(args.seeds.is_none().then_some(DEFAULT_TIME));
-    let style = ProgressStyle::with_template("{elapsed_precise} {pos} seeds").expect("the template should be valid");
-    let bar = ProgressBar::no_length().with_style(style);
-    let run = if args.check_determinism { job::run_twice } else { job::run };
-    let begin = Instant::now();
-    let shared = Mutex::new((seeds.clone().step_by(args.shard.count.get() as usize), Results::default()));
-    let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+/// The seeds that a swarm has yet to run, and the results of the others.
+struct Seeds<'a> {
+    args: &'a Args,
+    source: &'a Source,
+    first: u64,
+    remaining: StepBy<Range<u64>>,
+    begin: Instant,
+    results: Results,
+}
 
-    let next_seed = || {
-        let (remaining, results) = &mut *lock();
-        let seed = remaining.next()?;
-        let is_late = seed != seeds.start && time_limit.is_some_and(|limit| begin.elapsed() >= limit);
-        (!is_late && results.stopped.is_none() && results.failures.len() < args.most_failures.max(1)).then_some(seed)
-    };
-    let work = || {
-        while let Some(seed) = next_seed() {
-            let case = source.case(Some(seed));
-            match run(&case.plan, &source.configs, 0) {
-                Ok(report) => {
-                    if let Some(failure) = &report.failure {
-                        bar.suspend(|| complain!("seed {seed} failed, found by {}: {}", failure.rule, failure.message));
-                        if let Some(folder) = &args.save_failures {
-                            bar.suspend(|| save_failure(folder, &case.stem, &case.plan.to_text()));
-                        }
-                    }
-                    bar.inc(1);
-                    lock().1.add(seed, report);
-                }
-                Err(stopped) => lock().1.stopped = Some(stopped),
+impl parallel::Queue for Seeds<'_> {
+    type Task = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        let time_limit = self.args.time_limit.or(self.args.seeds.is_none().then_some(DEFAULT_TIME));
+        let seed = self.remaining.next()?;
+        let is_late = seed != self.first && time_limit.is_some_and(|limit| self.begin.elapsed() >= limit);
+        (!is_late && self.results.failures.len() < self.args.most_failures.max(1)).then_some(seed)
+    }
+
+    fn add(&mut self, seed: u64, report: Report) {
+        if let Some(failure) = &report.failure {
+            complain!("seed {seed} failed, found by {}: {}", failure.rule, failure.message);
+            if let Some(folder) = &self.args.save_failures {
+                let case = self.source.case(Some(seed));
+                save_failure(folder, &case.stem, &case.plan.to_text());
             }
         }
+        self.results.add(seed, report);
+    }
+}
+
+/// Runs the seeds in ascending order, with a progress bar.
+fn run_seeds(args: &Args, source: &Source, seeds: &Range<u64>) -> Results {
+    let mut queue = Seeds {
+        args,
+        source,
+        first: seeds.start,
+        remaining: seeds.clone().step_by(args.shard.count.get() as usize),
+        begin: Instant::now(),
+        results: Results::default(),
     };
-    thread::scope(|scope| {
-        for _ in 0..jobs(args.jobs) {
-            scope.spawn(work);
-        }
-    });
-    bar.finish_and_clear();
-    shared.into_inner().unwrap_or_else(PoisonError::into_inner).1
+    let run = if args.check_determinism { job::run_twice } else { job::run };
+    let execute = |seed: &u64| run(&source.case(Some(*seed)).plan, &source.configs, 0);
+    let stopped = parallel::run(&mut queue, jobs(args.jobs), execute);
+    Results { stopped, ..queue.results }
 }
 
 fn print_totals(args: &Args, source: &Source, results: &Results, first: u64) {

@@ -136,10 +136,9 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>, String> {
         return Ok(vec![path.to_owned()]);
     }
     let entries = fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(unreadable)?;
-    let has_format = |file: &PathBuf| ["json", "hcl"].iter().any(|format| has_extension(file, format));
     let has_content = |file: &PathBuf| fs::metadata(file).is_ok_and(|found| found.is_file() && found.len() > 0);
     let mut files: Vec<PathBuf> =
-        entries.iter().map(fs::DirEntry::path).filter(has_format).filter(has_content).collect();
+        entries.iter().map(fs::DirEntry::path).filter(|file| has_format(file)).filter(has_content).collect();
     files.sort();
     if files.is_empty() {
         return Err(format!("{} has no file whose name ends in .json or .hcl", path.display()));
@@ -147,8 +146,10 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(files)
 }
 
-fn has_extension(file: &Path, wanted: &str) -> bool {
-    file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case(wanted))
+/// Returns whether an agent would read a file of this name in a configuration directory.
+pub(crate) fn has_format(file: &Path) -> bool {
+    file.extension()
+        .is_some_and(|extension| ["json", "hcl"].iter().any(|format| extension.eq_ignore_ascii_case(format)))
 }
 
 /// Parses a file. The parsers' messages can quote a secret, so the error gives only the line.
