@@ -69,7 +69,7 @@ fn outage_lasts_as_long_as_writes_cannot_succeed() {
     for (plan, expected) in [
         (split(), 7.5..11.0),
         (with(plan_with(json!({ "crash": "n1" })), "servers", json!(1)), 7.5..11.0),
-        (with(plan_with(json!({ "isolate": "n3" })), "clients", pinned), 7.5..11.0),
+        (with(plan_with(json!({ "isolate": "n3" })), "clients", pinned), 0.0..0.2),
         (with(with(split(), "duration", json!("9s")), "recovery", json!("0s")), 4.5..5.1),
         (with_sized_load(full_disks), 12.0..23.0),
         (plan_with(json!({ "full_disk": "follower" })), 0.0..0.2),
@@ -192,6 +192,10 @@ fn swarm_gives_the_median_and_the_worst_seed() {
     let result = json_of(&folder, "swarm --plan plan.json --seeds 0..3");
     assert_eq!(result["swarms"][0]["median_outage_seconds"], runs[1].0);
     assert_eq!(result["swarms"][0]["worst_seed"], runs[2].1);
+
+    let mut figures = json_of(&folder, "run --plan plan.json --seed 1")["figures"].take();
+    figures["seed"] = json!(1);
+    assert_eq!(result["swarms"][0]["figures"][1], figures);
 }
 
 #[test]
