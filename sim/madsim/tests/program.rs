@@ -101,6 +101,38 @@ fn failing_plan_shrinks_to_the_fault_that_matters_and_still_fails() {
 }
 
 #[test]
+fn fault_that_never_strikes_is_no_pass_unless_it_is_optional() {
+    let workspace = Workspace::new();
+    let mut plan = json!({
+        "servers": 1, "workloads": [], "duration": "1s", "recovery": "0s",
+        "faults": [{ "at": "500ms", "reload": "n1" }, { "at": "0s", "crash": "n1" }],
+    });
+    workspace.write("plan.json", &plan);
+    let (out, err) = workspace.run(&["run", "--plan", "plan.json"], 2);
+    assert!(out.contains("raft multiplier 5\n") && out.ends_with("\nuntestable\n"), "{out}");
+    assert!(err.contains("faults[0] (reload) never struck"), "{err}");
+    assert_eq!(workspace.run_json(&["swarm", "--plan", "plan.json", "--seeds", "0..1"], 2)["verdict"], "untestable");
+
+    plan["faults"][0]["optional"] = json!(true);
+    workspace.write("plan.json", &plan);
+    workspace.write("fast.hcl", "performance { raft_multiplier = 2 }");
+    let result = workspace.run_json(&["run", "--plan", "plan.json", "--config", "fast.hcl"], 0);
+    assert_eq!((&result["skipped_faults"], &result["raft_multiplier"]), (&json!(1), &json!(2)), "{result}");
+}
+
+#[test]
+fn zones_delay_writes_and_an_isolated_zone_stays_connected_inside() {
+    let workspace = Workspace::new();
+    let plan = json!({
+        "zones": { "big": ["n1", "n2"], "small": ["n3"] }, "zone_rtt": "200ms", "clients": 1, "duration": "6s",
+        "recovery": "0s", "faults": [{ "at": "2s", "isolate": { "zone": "big" }, "for": "4s" }],
+    });
+    workspace.write("plan.json", plan);
+    let (out, _) = workspace.run(&["run", "--plan", "plan.json", "-v"], 0);
+    assert!(out.contains("strikes zone big: n1 n2"), "{out}");
+}
+
+#[test]
 fn invalid_input_exits_with_2_and_names_the_cause() {
     let workspace = Workspace::new();
     workspace.write("drift.json", json!({ "faults": [{ "drift": "leader" }] }));

@@ -75,7 +75,10 @@ fn obstacle(kind: &Kind, agent: &Agent) -> Option<&'static str> {
     let destroys_data =
         (deletes || prevents_repair) && agent.deletions.is_active() || stops && agent.lost_directories.is_active();
     let needs_signal = deletes || stops || matches!(kind, Kind::Reload(_));
-    let needs_process = needs_signal || matches!(kind, Kind::Crash(_) | Kind::PowerCut(_) | Kind::Pause(_));
+    // An agent that is down already must not return in the middle of its zone's outage.
+    let hits_zone = matches!(kind.target(), Some(Target::Zone(_)));
+    let needs_process =
+        needs_signal || !hits_zone && matches!(kind, Kind::Crash(_) | Kind::PowerCut(_) | Kind::Pause(_));
     if needs_process && !agent.host.is_running() {
         Some("the agent is down")
     } else if destroys_data {
