@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::io;
+use std::mem::discriminant;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -45,13 +46,11 @@ enum Pace {
     Stalled,
 }
 
-const PACES: [Pace; 6] = [
+const SLOW_PACES: [Pace; 4] = [
     Pace::Slow { kib: 16, pause: Duration::from_millis(1_600) },
     Pace::Slow { kib: 16, pause: Duration::from_millis(800) },
     Pace::Slow { kib: 32, pause: Duration::from_secs(1) },
     Pace::Slow { kib: 320, pause: Duration::from_secs(27) },
-    Pace::Stalled,
-    Pace::Stalled,
 ];
 
 impl fmt::Display for Pace {
@@ -118,29 +117,31 @@ fn draw_requests(run: &Run, random: &mut Random) -> Vec<Request> {
     }
 }
 
-/// Tries random paces until the run is over.
+/// Tries random paces until the run is over. Faults interrupt most trials, so each rule that is still unchecked then gets a
+/// last one.
 pub(super) async fn download(run: Rc<Run>, mut random: Random) {
-    let mut has_verdict = false;
+    let mut unchecked = vec![Pace::Stalled, random.pick(&SLOW_PACES)];
     loop {
         rest(&run, random.millis(500..=4_000)).await;
         run.calm.settled().await;
-        // Faults interrupt most trials, so a run without a verdict gets one more trial after its end.
-        let is_last = run.is_over();
-        if is_last && has_verdict {
-            return;
+        if run.is_over() {
+            break;
         }
-        let agent = &run.agents[any_agent(&run, &mut random)];
-        let requests = draw_requests(&run, &mut random);
-        has_verdict |= try_pace(&run, agent, &requests, random.pick(&PACES)).await;
-        if is_last {
-            return;
+        let pace = if random.one_in(3) { Pace::Stalled } else { random.pick(&SLOW_PACES) };
+        if try_pace(&run, pace, &mut random).await {
+            unchecked.retain(|other| discriminant(other) != discriminant(&pace));
         }
+    }
+    for pace in unchecked {
+        try_pace(&run, pace, &mut random).await;
     }
 }
 
 /// Reads at `pace` during the trial, and then the rest at full speed. Returns whether a rule was checked, which a fault or
 /// a refusal prevents.
-async fn try_pace(run: &Run, agent: &Agent, requests: &[Request], pace: Pace) -> bool {
+async fn try_pace(run: &Run, pace: Pace, random: &mut Random) -> bool {
+    let agent = &run.agents[any_agent(run, random)];
+    let requests = &draw_requests(run, random)[..];
     let start = elapsed();
     let is_undisturbed = || run.calm.has_lasted_since(start) && !agent.restarts.has_held_since(start);
     // A hoarder has this client's address, and may have taken all of its connections.

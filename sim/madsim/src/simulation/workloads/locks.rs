@@ -46,6 +46,9 @@ async fn compete(mut client: Client, holders: Holders, mut random: Random) {
         if acquired.is_ok_and(|response| response.json() == true) {
             let others = holders.borrow().clone();
             holders.borrow_mut().insert(session.clone(), start);
+            if others.is_empty() {
+                run.recorder.count("checked lock/exclusive");
+            }
             for (other, other_start) in others {
                 check_exclusive(&mut client, agent, [&session, &other], start.min(other_start)).await;
             }

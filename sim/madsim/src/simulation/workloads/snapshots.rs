@@ -77,7 +77,7 @@ async fn restore(client: &mut Client, agent: usize, archive: Bytes, saved_at: Du
 
     match client.call(agent, &Request::put(ROUTE, archive).by_operator().read_only()).await {
         Ok(_) => {
-            run.recorder.count("snapshots restored");
+            run.recorder.count("checked snapshot/restored");
             let mut keys = run.keys.borrow_mut();
             keys.history.end_restore(now(), restore);
             keys.discarded[period].1 = elapsed();
