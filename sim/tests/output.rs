@@ -9,7 +9,8 @@ use tempfile::TempDir;
 /// Returns a command that prints more than fits in a pipe's buffer, and the folder that the command runs in.
 fn printing() -> (Command, TempDir) {
     let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("plan.json"), r#"{ "clients": 1, "duration": "1s", "recovery": "3s" }"#).unwrap();
+    let plan = r#"{ "clients": 1, "raft_multiplier": 1, "duration": "1s", "recovery": "3s" }"#;
+    std::fs::write(folder.path().join("plan.json"), plan).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_lictor-sim"));
     command.args(["run", sweep("--plan=plan.json", "--seed=1"), "-vv"]).current_dir(&folder).stderr(Stdio::piped());
     (command, folder)

@@ -47,6 +47,7 @@ fn agent_that_is_down_until_the_faults_end_recovers_before_its_upgrade() {
 fn guests_of_mixed_recover_without_the_other_clients() {
     let events = events(
         r#"{ "scenario": "mixed", "servers": 1, "client_agents": 0, "clients": 1, "duration": "1s", "recovery": "47s",
+             "raft_multiplier": 2,
              "guests": { "clients": [{ "name": "worker", "role": "locker", "host": 0, "period_ms": 5000 }] } }"#,
     );
 

@@ -105,7 +105,8 @@ fn readers_have_failed_requests_but_no_outage() {
 
 #[test]
 fn expected_refusals_are_not_failures() {
-    let impact = impact(&json!({ "scenario": "kv+acl", "servers": sweep(1, 3), "duration": "3s", "recovery": "0s" }));
+    let impact = impact(&json!({ "scenario": "kv+acl", "servers": sweep(1, 3), "raft_multiplier": 1,
+        "duration": "3s", "recovery": "0s" }));
     assert!(impact.requests > 0 && impact.failed_requests == 0, "{impact:?}");
 }
 
@@ -129,8 +130,8 @@ fn lock_is_lost_by_a_fault_and_abandoned_by_a_workload() {
         let client = json!({ "ttl_s": 10, "renews_percent": 30, "tie": "own", "mishaps_percent": mishaps,
             "step_ms": sweep([250, 500], [50, 100]), "lock_delay_ms": 0 });
         let lockers = json!({ "locks": 3, "clients": vec![client; 6] });
-        let impact =
-            impact(&json!({ "seed": seed, "clients": 0, "duration": "35s", "lockers": lockers, "faults": faults }));
+        let impact = impact(&json!({ "seed": seed, "raft_multiplier": 1, "clients": 0, "duration": "35s",
+            "lockers": lockers, "faults": faults }));
         (impact.lost_locks > 0, impact.abandoned_locks > 0)
     };
     assert_eq!(ended(1, 0, json!([])), (false, false));
@@ -143,7 +144,8 @@ fn lock_is_lost_by_a_fault_and_abandoned_by_a_workload() {
 #[test]
 fn bound_covers_every_datacenter_and_isolation_is_a_fault() {
     let faults = json!([{ "isolate": "dc2" }, { "at": "4s", "crash": "n1.dc2", "for": "4s" }]);
-    let plan = json!({ "datacenters": 2, "servers": 1, "client_agents": 0, "max_outage": "2s", "faults": faults });
+    let plan = json!({ "datacenters": 2, "servers": 1, "client_agents": 0, "raft_multiplier": 1, "max_outage": "2s",
+        "faults": faults });
     let run = json_of(&folder_with(&plan), "run --plan plan.json");
     assert_eq!(run["failure"]["rule"], "plan/max-outage");
     assert_eq!(run["longest_outage"]["datacenter"], "dc2");

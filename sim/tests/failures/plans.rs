@@ -11,8 +11,9 @@ use serde_json::json;
 use crate::commands::lictor_sim;
 use crate::{sized, sized_slow_clock};
 
-/// The first example in `docs/reference/plans.md`, with a shorter duration.
+/// The first example in `docs/reference/plans.md`, with a shorter duration and fast elections.
 pub(crate) const LOCKS: &str = r#"{ "servers": 3, "scenario": "locks", "duration": "8s", "recovery": "0s",
+  "raft_multiplier": 1,
   "faults": [{ "at": "2s", "crash": "leader", "for": "5s" }, { "at": "4s", "isolate": "follower" }] }"#;
 
 /// Returns [`LOCKS`]. The short form has fewer heartbeats, and only two slow clients that compete for one lock.
@@ -120,8 +121,9 @@ fn seeds_upgrade_from_the_floor() {
 
 #[test]
 fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
-    let plan = format!(r#"{{ "upgrade": {{ "from": {}, "back_percent": 0 }}, "clients": 0 }}"#, Protocol::NEWEST);
-    let plan = sized(&plan, json!({ "duration": "2s", "recovery": "2s" }));
+    let plan =
+        json!({ "upgrade": { "from": Protocol::NEWEST.0, "back_percent": 0 }, "clients": 0, "raft_multiplier": 1 });
+    let plan = sized(&plan.to_string(), json!({ "duration": "2s", "recovery": "2s" }));
     let report = Simulation::new(plan.parse().unwrap()).run();
     assert_eq!(report.failure, None);
     let steps = report.stats.group("upgrade");
