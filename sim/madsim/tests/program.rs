@@ -1,6 +1,9 @@
 //! Tests of `lictor-madsim` through its command line.
 #![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 
+#[path = "program/whatif.rs"]
+mod whatif;
+
 use std::fmt::Display;
 use std::fs;
 use std::process::{Command, Output};

@@ -13,7 +13,7 @@ use crate::seed_options::parse_time;
 use crate::user_config::Overrides;
 
 /// The time of the loss in each plan. Until then, the applications take their locks and show the normal latency.
-pub(super) const LOSS_AT: Duration = Duration::from_secs(5);
+pub(super) const LOSS_AT: Duration = Duration::from_secs(3);
 
 /// The options that `--vary` accepts besides the agent's settings.
 pub(super) const OPTIONS: [&str; 8] =
@@ -35,7 +35,7 @@ pub(super) struct Setup {
     #[arg(long, value_name = "FAULT", default_value = "power-cut")]
     pub(super) by: Cause,
     /// How long the loss lasts, from 10s to 10m
-    #[arg(long = "for", value_name = "TIME", default_value = "45s", value_parser = parse_length)]
+    #[arg(long = "for", value_name = "TIME", default_value = "40s", value_parser = parse_length)]
     pub(super) length: Duration,
     /// Number of servers
     #[arg(long, value_name = "N", default_value = "3", value_parser = parse_servers)]
@@ -292,6 +292,8 @@ impl Setup {
             json!({ "at": duration::format(LOSS_AT), self.by.key(): target, "for": duration::format(self.length) });
         let mut plan = json!({
             "scenario": "steady",
+            "duration": duration::format(LOSS_AT + self.length),
+            "recovery": "0s",
             "servers": self.servers,
             "client_agents": self.client_agents,
             "driver": { "sync": duration::format(self.disk_sync) },
