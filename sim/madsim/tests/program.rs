@@ -4,6 +4,7 @@
 #[path = "program/whatif.rs"]
 mod whatif;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
 use std::process::{Command, Output};
@@ -85,6 +86,50 @@ fn drawn_seeds_pass() {
     let (out, _) =
         Workspace::new().run(&["swarm", "--scenario", scenario, "--seeds", seeds, "--jobs", "1", "--no-shrink"], 0);
     assert_eq!(out, "passed\n");
+}
+
+/// Returns the rules in the table of the reference.
+fn documented_rules() -> BTreeSet<String> {
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/madsim.md")).unwrap();
+    let (_, table) = page.split_once("| Workload | Rules | Promise |").unwrap();
+    let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
+    let cells = rows.map(|row| row.split('|').nth(2).unwrap());
+    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
+}
+
+#[test]
+fn drawn_seeds_check_every_documented_rule() {
+    // These seeds draw small clusters, and together suffice. An edit to the agent shifts the runs, so spares follow.
+    const CHOSEN: [u64; 6] = [14_001_105, 14_001_237, 14_001_352, 14_001_056, 14_001_262, 14_001_334];
+    const SPARES: [u64; 8] =
+        [14_001_201, 14_001_106, 14_001_175, 14_001_060, 14_001_037, 14_001_162, 14_001_454, 14_001_225];
+    let workspace = Workspace::new();
+    let documented = documented_rules();
+    let mut unchecked = documented.clone();
+    for seed in CHOSEN.into_iter().chain(SPARES).chain(0..20) {
+        let (out, _) = workspace.run(&["swarm", "--seeds", &format!("{seed}..{}", seed + 1), "--no-shrink", "-v"], 0);
+        for (_, rule) in out.lines().filter_map(|line| line.split_once(" checked ")) {
+            assert!(documented.contains(rule), "seed {seed} checks {rule}, which the reference does not list");
+            unchecked.remove(rule);
+        }
+        println!("{} rules are unchecked after seed {seed}", unchecked.len());
+        if unchecked.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed checks {unchecked:?}: let the clients reach these rules, or choose other seeds with `swarm -v`");
+}
+
+#[test]
+fn clients_give_up_only_if_the_plan_says_so() {
+    let workspace = Workspace::new();
+    let gives_up = |driver: Value| {
+        workspace.write("plan.json", json!({ "servers": 1, "duration": "2s", "driver": driver }));
+        let (out, _) = workspace.run(&["run", "--plan", "plan.json", "-v"], 0);
+        [out.contains("has sent only a part of the request"), out.contains("no response")]
+    };
+    assert_eq!(gives_up(json!({})), [false, false]);
+    assert_eq!(gives_up(json!({ "give_up_ppm": 200_000 })), [true, true]);
 }
 
 #[test]

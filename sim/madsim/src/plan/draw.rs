@@ -65,7 +65,11 @@ impl Plan {
         // One round of these workloads takes longer than the whole plan.
         self.workloads.retain(|it| ![Workload::SlowReaders, Workload::Leaks, Workload::Hoarders].contains(it));
 
-        let outer = self.draw_repeated(random);
+        let mut outer = self.draw_repeated(random);
+        let deletions = &mut Random::new(self.seed, "deletions");
+        if deletions.one_in(6) {
+            outer.kind = deletions.pick(&[Kind::DeleteDirectory, Kind::DeleteFiles])(Target::Leader);
+        }
         let inner = (!random.one_in(3)).then(|| self.draw_repeated(random));
         let longest_gap = random.pick(&[100, 500, 2_000]);
         let mut at = random.millis(0..=500);
