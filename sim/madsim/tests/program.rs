@@ -124,7 +124,7 @@ fn drawn_seeds_check_every_documented_rule() {
 fn clients_give_up_only_if_the_plan_says_so() {
     let workspace = Workspace::new();
     let gives_up = |driver: Value| {
-        workspace.write("plan.json", json!({ "servers": 1, "duration": "2s", "driver": driver }));
+        workspace.write("plan.json", json!({ "servers": 1, "duration": "6s", "driver": driver }));
         let (out, _) = workspace.run(&["run", "--plan", "plan.json", "-v"], 0);
         [out.contains("has sent only a part of the request"), out.contains("no response")]
     };
