@@ -68,7 +68,7 @@ impl Plan {
         let mut outer = self.draw_repeated(random);
         let deletions = &mut Random::new(self.seed, "deletions");
         if deletions.one_in(6) {
-            outer.kind = deletions.pick(&[Kind::DeleteDirectory, Kind::DeleteFiles])(Target::Leader);
+            outer.kind = deletions.pick(&[Kind::DeleteDirectory(Target::Leader), Kind::DeleteFiles(Target::Leader)]);
         }
         let inner = (!random.one_in(3)).then(|| self.draw_repeated(random));
         let longest_gap = random.pick(&[100, 500, 2_000]);
