@@ -63,7 +63,7 @@ impl Batch {
         let outages = self.figures.outages();
         fields["median_outage_seconds"] = json!(outages.map(|outages| json_output::seconds(outages.median)));
         fields["worst_seed"] = json!(outages.map(|outages| outages.worst_seed));
-        fields["figures"] = json!(self.is_file.then_some(&self.figures));
+        fields["figures"] = json!(self.raft_multiplier.is_some().then_some(&self.figures));
         fields["failures"] = self.failures.values().cloned().collect();
         fields
     }
