@@ -1,19 +1,19 @@
 //! Collects the results of a swarm while it runs, so that they can be printed at its end or after Ctrl-C.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use indicatif::ProgressBar;
+use lictor_figures::Runs;
 use lictor_sim::Report;
-use lictor_sim::stats::{Stats, span};
+use lictor_sim::stats::Stats;
 use serde_json::{Value, json};
 
+use crate::seed_options::UNTESTABLE;
 use crate::{interrupt, json_output, summary};
 
 /// The exit status of a swarm that is interrupted before any failure.
-const INTERRUPTED: i32 = 130;
+const INTERRUPTED: u8 = 130;
 
 /// The finished runs of one scenario or plan file.
 #[derive(Debug, Default)]
@@ -21,10 +21,10 @@ pub(crate) struct Batch {
     name: String,
     /// The command-line options that select the scenario or file.
     options: String,
-    is_file: bool,
+    /// The multiplier of a plan file, or `None` for a scenario, whose seeds draw their own.
+    raft_multiplier: Option<u32>,
     stats: Stats,
-    /// The longest outage of each run that had writes, with the run's seed.
-    outages: Vec<(Duration, u64)>,
+    figures: Runs,
     /// The failures in their JSON form, by seed.
     failures: BTreeMap<u64, Value>,
     /// The progress bar, until the totals have been printed.
@@ -32,47 +32,38 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn new(name: String, options: String, is_file: bool, bar: ProgressBar) -> Self {
-        Self { name, options, is_file, bar: Some(bar), ..Self::default() }
+    pub(crate) fn new(name: String, options: String, raft_multiplier: Option<u32>, bar: ProgressBar) -> Self {
+        Self { name, options, raft_multiplier, bar: Some(bar), ..Self::default() }
     }
 
     pub(crate) fn add(&mut self, report: &Report, failure: Option<Value>) {
         self.stats += &report.stats;
-        self.outages.extend(report.stats.impact().longest_outage.as_ref().map(|outage| (outage.length, report.seed)));
+        self.figures.add(report.seed, report.stats.impact().figures);
         self.failures.extend(failure.map(|failure| (report.seed, failure)));
-    }
-
-    fn median_outage(&self) -> Option<Duration> {
-        let mut lengths: Vec<Duration> = self.outages.iter().map(|(length, _)| *length).collect();
-        lengths.sort_unstable();
-        let upper = *lengths.get(lengths.len() / 2)?;
-        Some((lengths[(lengths.len() - 1) / 2] + upper) / 2)
-    }
-
-    /// Returns the longest outage, and the lowest seed that had it.
-    fn worst(&self) -> Option<(Duration, u64)> {
-        self.outages.iter().copied().max_by_key(|(length, seed)| (*length, Reverse(*seed)))
     }
 
     /// Prints the impact of a plan file's faults. The seeds of a scenario differ too much for a comparison.
     pub(crate) fn print_impact(&self) {
-        if !self.is_file || self.stats.runs == 0 {
-            return;
-        }
+        let Some(multiplier) = self.raft_multiplier.filter(|_| self.stats.runs > 0) else { return };
+        complain!("timing:  raft multiplier {multiplier}");
         complain!("clients: {}", summary::losses(&self.stats, 9));
-        let Some((median, (length, seed))) = self.median_outage().zip(self.worst()) else {
-            return complain!("outage:  {}", summary::NO_WRITES);
-        };
-        complain!("outage:  {}: median {}, worst {} (seed {seed})", summary::OUTAGE, span(median), span(length));
-        complain!("worst:   lictor-sim explain {} --seed {seed}", self.options);
+        for (label, text) in self.figures.lines() {
+            complain!("{label}:{:1$}{text}", "", 8 - label.len());
+        }
+        if let Some(outages) = self.figures.outages() {
+            complain!("worst:   lictor-sim explain {} --seed {}", self.options, outages.worst_seed);
+        }
     }
 
     fn to_json(&self) -> Value {
         let mut fields = json_output::totals(&self.stats);
         fields["name"] = json!(self.name);
         fields["seeds"] = json!(self.stats.runs);
-        fields["median_outage_seconds"] = json!(self.median_outage().map(json_output::seconds));
-        fields["worst_seed"] = json!(self.worst().map(|(_, seed)| seed));
+        fields["raft_multiplier"] = json!(self.raft_multiplier);
+        let outages = self.figures.outages();
+        fields["median_outage_seconds"] = json!(outages.map(|outages| json_output::seconds(outages.median)));
+        fields["worst_seed"] = json!(outages.map(|outages| outages.worst_seed));
+        fields["figures"] = json!(self.raft_multiplier.is_some().then_some(&self.figures));
         fields["failures"] = self.failures.values().cloned().collect();
         fields
     }
@@ -84,6 +75,8 @@ pub(crate) struct Results {
     pub(crate) batches: Vec<Batch>,
     /// The reasons why the finished batches have failed.
     pub(crate) problems: Vec<String>,
+    /// The reason why a plan file was not tested, although no seed has failed.
+    pub(crate) untested: Option<String>,
     is_finished: bool,
 }
 
@@ -92,18 +85,20 @@ impl Results {
         self.batches.last_mut().expect("a batch should have started")
     }
 
-    /// Prints the JSON result, if it is selected. Returns whether nothing has failed.
-    pub(crate) fn finish(&mut self, is_interrupted: bool) -> bool {
+    /// Prints the JSON result, if it is selected. Returns the exit status.
+    pub(crate) fn finish(&mut self, is_interrupted: bool) -> u8 {
         self.is_finished = true;
         let is_clean = self.problems.is_empty() && self.batches.iter().all(|batch| batch.failures.is_empty());
-        let verdict = match (is_clean, is_interrupted) {
-            (false, _) => "failed",
-            (true, true) => "interrupted",
-            (true, false) => "passed",
+        let (verdict, status) = match (is_clean, is_interrupted) {
+            (false, _) => ("failed", 1),
+            (true, true) => ("interrupted", INTERRUPTED),
+            (true, false) if self.untested.is_some() => ("untestable", UNTESTABLE),
+            (true, false) => ("passed", 0),
         };
+        let problems: Vec<&String> = self.problems.iter().chain(&self.untested).collect();
         let swarms: Vec<Value> = self.batches.iter().map(Batch::to_json).collect();
-        json_output::print(json!({ "verdict": verdict, "problems": self.problems, "swarms": swarms }));
-        is_clean
+        json_output::print(json!({ "verdict": verdict, "problems": problems, "swarms": swarms }));
+        status
     }
 
     /// Prints the totals of the finished runs, and exits without waiting for the others.
@@ -126,7 +121,7 @@ impl Results {
                 complain!("failed:  lictor-sim run {} --seed {seed}", batch.options);
             }
         }
-        std::process::exit(if self.finish(true) { INTERRUPTED } else { 1 });
+        std::process::exit(self.finish(true).into());
     }
 }
 

@@ -6,6 +6,7 @@ use std::ops::AddAssign;
 
 use lictor_core::raft::MessageKind;
 use lictor_core::time::{Duration, Instant};
+pub use lictor_figures::{Figures, Latency, Period};
 
 pub use crate::world::event_log::text::span;
 pub use crate::world::tally::RuleCount;
@@ -53,6 +54,8 @@ pub struct Stats {
     pub faults: BTreeMap<&'static str, u64>,
     /// The faults that became due or were skipped, by their names in plan files.
     pub(crate) faults_by_key: BTreeMap<&'static str, FaultCount>,
+    /// The runs in which each required fault of a hand-written plan became due or was skipped, by its place and its name.
+    pub(crate) required_faults: BTreeMap<(String, &'static str), FaultCount>,
     /// Messages sent.
     pub messages: u64,
     /// Messages lost.
@@ -134,6 +137,8 @@ pub struct Impact {
     pub lost_locks: u64,
     /// The locks whose session a workload has let expire or has invalidated on purpose.
     pub abandoned_locks: u64,
+    /// The figures that both simulators measure. For several datacenters or runs, each time is the worst one.
+    pub figures: Figures,
 }
 
 /// A time in which clients tried to write, and no write succeeded. Outages are ordered by their length.
@@ -158,6 +163,7 @@ impl AddAssign<&Self> for Impact {
         }
         self.lost_locks += other.lost_locks;
         self.abandoned_locks += other.abandoned_locks;
+        self.figures += &other.figures;
     }
 }
 
@@ -325,6 +331,13 @@ impl Stats {
         unfired.map(|(key, _)| *key).collect()
     }
 
+    /// Describes the required faults of a hand-written plan that struck in none of the runs, as in `faults[1] (wipe)`.
+    #[must_use]
+    pub fn untested_faults(&self) -> Vec<String> {
+        let untested = self.required_faults.iter().filter(|(_, count)| count.skipped >= count.due);
+        untested.map(|((place, key), _)| format!("{place} ({key})")).collect()
+    }
+
     /// Returns the number of operations.
     #[must_use]
     pub fn operations(&self) -> u64 {
@@ -347,6 +360,11 @@ impl AddAssign<&Self> for Stats {
         }
         for (key, count) in &other.faults_by_key {
             let sum = self.faults_by_key.entry(key).or_default();
+            sum.due += count.due;
+            sum.skipped += count.skipped;
+        }
+        for (fault, count) in &other.required_faults {
+            let sum = self.required_faults.entry(fault.clone()).or_default();
             sum.due += count.due;
             sum.skipped += count.skipped;
         }

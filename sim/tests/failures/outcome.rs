@@ -69,7 +69,7 @@ fn outage_lasts_as_long_as_writes_cannot_succeed() {
     for (plan, expected) in [
         (split(), 7.5..11.0),
         (with(plan_with(json!({ "crash": "n1" })), "servers", json!(1)), 7.5..11.0),
-        (with(plan_with(json!({ "isolate": "n3" })), "clients", pinned), 7.5..11.0),
+        (with(plan_with(json!({ "isolate": "n3" })), "clients", pinned), 0.0..0.2),
         (with(with(split(), "duration", json!("9s")), "recovery", json!("0s")), 4.5..5.1),
         (with_sized_load(full_disks), 12.0..23.0),
         (plan_with(json!({ "full_disk": "follower" })), 0.0..0.2),
@@ -105,7 +105,8 @@ fn readers_have_failed_requests_but_no_outage() {
 
 #[test]
 fn expected_refusals_are_not_failures() {
-    let impact = impact(&json!({ "scenario": "kv+acl", "servers": sweep(1, 3), "duration": "3s", "recovery": "0s" }));
+    let impact = impact(&json!({ "scenario": "kv+acl", "servers": sweep(1, 3), "raft_multiplier": 1,
+        "duration": "3s", "recovery": "0s" }));
     assert!(impact.requests > 0 && impact.failed_requests == 0, "{impact:?}");
 }
 
@@ -129,8 +130,8 @@ fn lock_is_lost_by_a_fault_and_abandoned_by_a_workload() {
         let client = json!({ "ttl_s": 10, "renews_percent": 30, "tie": "own", "mishaps_percent": mishaps,
             "step_ms": sweep([250, 500], [50, 100]), "lock_delay_ms": 0 });
         let lockers = json!({ "locks": 3, "clients": vec![client; 6] });
-        let impact =
-            impact(&json!({ "seed": seed, "clients": 0, "duration": "35s", "lockers": lockers, "faults": faults }));
+        let impact = impact(&json!({ "seed": seed, "raft_multiplier": 1, "clients": 0, "duration": "35s",
+            "lockers": lockers, "faults": faults }));
         (impact.lost_locks > 0, impact.abandoned_locks > 0)
     };
     assert_eq!(ended(1, 0, json!([])), (false, false));
@@ -143,7 +144,8 @@ fn lock_is_lost_by_a_fault_and_abandoned_by_a_workload() {
 #[test]
 fn bound_covers_every_datacenter_and_isolation_is_a_fault() {
     let faults = json!([{ "isolate": "dc2" }, { "at": "4s", "crash": "n1.dc2", "for": "4s" }]);
-    let plan = json!({ "datacenters": 2, "servers": 1, "client_agents": 0, "max_outage": "2s", "faults": faults });
+    let plan = json!({ "datacenters": 2, "servers": 1, "client_agents": 0, "raft_multiplier": 1, "max_outage": "2s",
+        "faults": faults });
     let run = json_of(&folder_with(&plan), "run --plan plan.json");
     assert_eq!(run["failure"]["rule"], "plan/max-outage");
     assert_eq!(run["longest_outage"]["datacenter"], "dc2");
@@ -192,6 +194,10 @@ fn swarm_gives_the_median_and_the_worst_seed() {
     let result = json_of(&folder, "swarm --plan plan.json --seeds 0..3");
     assert_eq!(result["swarms"][0]["median_outage_seconds"], runs[1].0);
     assert_eq!(result["swarms"][0]["worst_seed"], runs[2].1);
+
+    let mut figures = json_of(&folder, "run --plan plan.json --seed 1")["figures"].take();
+    figures["seed"] = json!(1);
+    assert_eq!(result["swarms"][0]["figures"][1], figures);
 }
 
 #[test]

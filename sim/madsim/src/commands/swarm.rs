@@ -1,23 +1,22 @@
 //! `lictor-madsim swarm`.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::StepBy;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
-use lictor_sim::stats::span;
+use lictor_figures::Runs;
 use serde_json::{Value, json};
 
 use super::case::{Source, SourceArgs};
-use super::{INTERRUPTED, jobs, shrink};
+use super::{INTERRUPTED, jobs, parallel, shrink};
 use crate::job::{self, Stopped};
-use crate::report::{OUTAGE, Report, Totals, count};
-use crate::seed_options::{OPEN_END, Shard, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure};
+use crate::report::{Report, Totals, count};
+use crate::seed_options::{
+    OPEN_END, Shard, UNTESTABLE, create_folder, fresh_seeds, parse_open_seeds, parse_time, save_failure, untested,
+};
 
 /// The duration of a swarm without `--seeds` and `--for`.
 const DEFAULT_TIME: Duration = Duration::from_secs(30);
@@ -69,8 +68,7 @@ pub(super) struct Args {
 struct Results {
     runs: u64,
     totals: Totals,
-    /// The longest outage of each run that had writes, with the run's seed.
-    outages: Vec<(Duration, u64)>,
+    figures: Runs,
     failures: BTreeMap<u64, Report>,
     /// The reason why the swarm has ended early.
     stopped: Option<Stopped>,
@@ -80,18 +78,10 @@ impl Results {
     fn add(&mut self, seed: u64, report: Report) {
         self.runs += 1;
         self.totals += &report.totals;
-        self.outages.extend(report.totals.longest_outage.map(|outage| (outage.length, seed)));
+        self.figures.add(seed, report.totals.figures);
         if report.failure.is_some() {
             self.failures.insert(seed, report);
         }
-    }
-
-    /// Returns the median outage, and the longest one with the lowest seed that had it.
-    fn outages(&self) -> Option<(Duration, (Duration, u64))> {
-        let mut lengths: Vec<Duration> = self.outages.iter().map(|(length, _)| *length).collect();
-        lengths.sort_unstable();
-        let worst = self.outages.iter().copied().max_by_key(|(length, seed)| (*length, Reverse(*seed)))?;
-        Some(((lengths[(lengths.len() - 1) / 2] + lengths[lengths.len() / 2]) / 2, worst))
     }
 
     fn to_json(&self, source: &Source) -> Value {
@@ -101,8 +91,11 @@ impl Results {
         let mut fields = self.totals.to_json();
         fields["name"] = json!(source.name());
         fields["seeds"] = json!(self.runs);
-        fields["median_outage_seconds"] = json!(self.outages().map(|(median, _)| median.as_secs_f64()));
-        fields["worst_seed"] = json!(self.outages().map(|(_, (_, seed))| seed));
+        fields["raft_multiplier"] = json!(source.is_file().then(|| source.case(None).raft_multiplier()));
+        let outages = self.figures.outages();
+        fields["median_outage_seconds"] = json!(outages.map(|outages| outages.median.as_secs_f64()));
+        fields["worst_seed"] = json!(outages.map(|outages| outages.worst_seed));
+        fields["figures"] = json!(source.is_file().then_some(&self.figures));
         fields["failures"] = self.failures.iter().filter_map(describe).collect();
         fields
     }
@@ -127,19 +120,26 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     let failed: Vec<String> = results.failures.keys().map(u64::to_string).collect();
     let problem =
         (!failed.is_empty()).then(|| format!("{} failed; failing seeds: {}", failed.len(), failed.join(", ")));
-    let (verdict, status) = match (&problem, &results.stopped) {
-        (Some(_), _) => ("failed", ExitCode::FAILURE),
-        (None, Some(_)) => ("interrupted", ExitCode::from(INTERRUPTED)),
-        (None, None) => ("passed", ExitCode::SUCCESS),
+    let untested = untested(&source.untested_faults(&results.totals), &source.case(Some(seeds.start)).command("run"));
+    let (verdict, status) = match (&problem, &results.stopped, &untested) {
+        (Some(_), ..) => ("failed", ExitCode::FAILURE),
+        (None, Some(_), _) => ("interrupted", ExitCode::from(INTERRUPTED)),
+        (None, None, Some(_)) => ("untestable", ExitCode::from(UNTESTABLE)),
+        (None, None, None) => ("passed", ExitCode::SUCCESS),
     };
+    let untested = untested.filter(|_| verdict == "untestable");
     tell!(args.json, "{}", problem.as_deref().unwrap_or(verdict));
     print_totals(args, &source, &results, seeds.start);
+    if let Some(untested) = &untested {
+        complain!("error: {untested}");
+    }
     if args.verbose {
         let speed = results.totals.simulated.as_secs_f64() / begin.elapsed().as_secs_f64();
         tell!(args.json, "{}\nspeed       {speed:.0} simulated seconds per second", results.totals.counter_lines());
     }
     if args.json {
-        let problems: Vec<String> = problem.iter().map(|problem| format!("{}: {problem}", source.name())).collect();
+        let problems: Vec<String> =
+            problem.iter().chain(&untested).map(|problem| format!("{}: {problem}", source.name())).collect();
         let mut result = json!({ "verdict": verdict, "problems": problems, "swarms": [results.to_json(&source)] });
         crate::revision::add_to(&mut result);
         say!("{result:#}");
@@ -150,47 +150,52 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Stopped> {
     }
 }
 
-/// Runs the seeds in ascending order, with a progress bar.
-fn run_seeds(args: &Args, source: &Source, seeds: &Range<u64>) -> Results {
-    let time_limit = args.time_limit.or(args.seeds.is_none().then_some(DEFAULT_TIME));
-    let style = ProgressStyle::with_template("{elapsed_precise} {pos} seeds").expect("the template should be valid");
-    let bar = ProgressBar::no_length().with_style(style);
-    let run = if args.check_determinism { job::run_twice } else { job::run };
-    let begin = Instant::now();
-    let shared = Mutex::new((seeds.clone().step_by(args.shard.count.get() as usize), Results::default()));
-    let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+/// The seeds that a swarm has yet to run, and the results of the others.
+struct Seeds<'a> {
+    args: &'a Args,
+    source: &'a Source,
+    first: u64,
+    remaining: StepBy<Range<u64>>,
+    begin: Instant,
+    results: Results,
+}
 
-    let next_seed = || {
-        let (remaining, results) = &mut *lock();
-        let seed = remaining.next()?;
-        let is_late = seed != seeds.start && time_limit.is_some_and(|limit| begin.elapsed() >= limit);
-        (!is_late && results.stopped.is_none() && results.failures.len() < args.most_failures.max(1)).then_some(seed)
-    };
-    let work = || {
-        while let Some(seed) = next_seed() {
-            let case = source.case(Some(seed));
-            match run(&case.plan, &source.configs, 0) {
-                Ok(report) => {
-                    if let Some(failure) = &report.failure {
-                        bar.suspend(|| complain!("seed {seed} failed, found by {}: {}", failure.rule, failure.message));
-                        if let Some(folder) = &args.save_failures {
-                            bar.suspend(|| save_failure(folder, &case.stem, &case.plan.to_text()));
-                        }
-                    }
-                    bar.inc(1);
-                    lock().1.add(seed, report);
-                }
-                Err(stopped) => lock().1.stopped = Some(stopped),
+impl parallel::Queue for Seeds<'_> {
+    type Task = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        let time_limit = self.args.time_limit.or(self.args.seeds.is_none().then_some(DEFAULT_TIME));
+        let seed = self.remaining.next()?;
+        let is_late = seed != self.first && time_limit.is_some_and(|limit| self.begin.elapsed() >= limit);
+        (!is_late && self.results.failures.len() < self.args.most_failures.max(1)).then_some(seed)
+    }
+
+    fn add(&mut self, seed: u64, report: Report) {
+        if let Some(failure) = &report.failure {
+            complain!("seed {seed} failed, found by {}: {}", failure.rule, failure.message);
+            if let Some(folder) = &self.args.save_failures {
+                let case = self.source.case(Some(seed));
+                save_failure(folder, &case.stem, &case.plan.to_text());
             }
         }
+        self.results.add(seed, report);
+    }
+}
+
+/// Runs the seeds in ascending order, with a progress bar.
+fn run_seeds(args: &Args, source: &Source, seeds: &Range<u64>) -> Results {
+    let mut queue = Seeds {
+        args,
+        source,
+        first: seeds.start,
+        remaining: seeds.clone().step_by(args.shard.count.get() as usize),
+        begin: Instant::now(),
+        results: Results::default(),
     };
-    thread::scope(|scope| {
-        for _ in 0..jobs(args.jobs) {
-            scope.spawn(work);
-        }
-    });
-    bar.finish_and_clear();
-    shared.into_inner().unwrap_or_else(PoisonError::into_inner).1
+    let run = if args.check_determinism { job::run_twice } else { job::run };
+    let execute = |seed: &u64| run(&source.case(Some(*seed)).plan, &source.configs, 0);
+    let stopped = parallel::run(&mut queue, jobs(args.jobs), execute);
+    Results { stopped, ..queue.results }
 }
 
 fn print_totals(args: &Args, source: &Source, results: &Results, first: u64) {
@@ -199,9 +204,12 @@ fn print_totals(args: &Args, source: &Source, results: &Results, first: u64) {
     let steps = if step > 1 { format!(" in steps of {step}") } else { String::new() };
     complain!("{}: {} ({seeds:?}{steps}), {}", source.name(), count(results.runs, "seed"), results.totals.amounts());
     if source.is_file() {
+        complain!("timing:  raft multiplier {}", source.case(None).raft_multiplier());
         complain!("clients: {}", results.totals.losses());
-        if let Some((median, (worst, seed))) = results.outages() {
-            complain!("outage:  {OUTAGE}: median {}, worst {} (seed {seed})", span(median), span(worst));
+        for (label, text) in results.figures.lines() {
+            complain!("{label}:{:1$}{text}", "", 8 - label.len());
+        }
+        if let Some(seed) = results.figures.outages().map(|outages| outages.worst_seed) {
             complain!("worst:   {} -v", source.case(Some(seed)).command("run"));
         }
         if results.totals.skipped_faults > 0 {

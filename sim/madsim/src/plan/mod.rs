@@ -9,9 +9,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub(crate) use fault::{Fault, Kind};
+pub(crate) use file::{PlanFile, RequiredFault};
+use lictor_sim::plan::Zones;
 use serde::{Deserialize, Serialize};
 
 use crate::report::count;
+use crate::user_config::Overrides;
 
 /// The maximum number of client agents. Each has its own threads and files, so a large cluster is too slow.
 pub(crate) const MAX_CLIENT_AGENTS: usize = 32;
@@ -22,6 +25,7 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) servers: usize,
     pub(crate) client_agents: usize,
+    pub(crate) zones: Zones,
     /// The agents' `performance.raft_multiplier`. If it is `None`, their configuration decides.
     pub(crate) raft_multiplier: Option<u32>,
     /// The number of clients of the workload `keys`, and the number of their keys.
@@ -34,6 +38,8 @@ pub(crate) struct Plan {
     pub(crate) max_outage: Option<Duration>,
     pub(crate) workloads: BTreeSet<Workload>,
     pub(crate) driver: Driver,
+    /// The settings of all agents that override their files and `raft_multiplier`.
+    pub(crate) settings: Overrides,
     pub(crate) faults: Vec<Fault>,
 }
 
@@ -57,6 +63,8 @@ pub(crate) struct Driver {
     pub(crate) sync_us: u64,
     /// The probability that a task or thread waits for a processor, in parts per million.
     pub(crate) stall_ppm: u32,
+    /// The probability that a client gives up in the middle of an exchange, in parts per million.
+    pub(crate) give_up_ppm: u32,
 }
 
 impl Default for Driver {
@@ -73,6 +81,7 @@ impl Default for Driver {
             window_kib: 128,
             sync_us: 1_000,
             stall_ppm: 0,
+            give_up_ppm: 0,
         }
     }
 }
@@ -91,9 +100,11 @@ pub(crate) enum Workload {
     SlowReaders,
     Leaks,
     Hoarders,
+    Steady,
 }
 
 impl Workload {
+    /// The workloads that check rules. `Steady` only measures.
     const ALL: [Self; 10] = [
         Self::Keys,
         Self::Locks,
@@ -128,6 +139,7 @@ impl Scenario {
         match self.name {
             "kv" => &[Workload::Keys],
             "locks" => &[Workload::Keys, Workload::Locks],
+            "steady" => &[Workload::Steady],
             _ => &Workload::ALL,
         }
     }
@@ -138,9 +150,10 @@ impl FromStr for Scenario {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, has_acl) = text.strip_suffix("+acl").map_or((text, false), |name| (name, true));
-        let known = ["kv", "locks", "mixed"].into_iter().find(|known| *known == name);
-        let unknown =
-            || format!("lictor-madsim has no scenario {name:?}: use kv, locks or mixed, with or without `+acl`");
+        let known = ["kv", "locks", "mixed", "steady"].into_iter().find(|known| *known == name);
+        let unknown = || {
+            format!("lictor-madsim has no scenario {name:?}: use kv, locks, mixed or steady, with or without `+acl`")
+        };
         Ok(Self { name: known.ok_or_else(unknown)?, has_acl })
     }
 }
@@ -164,7 +177,11 @@ impl Plan {
             (self.workloads.len(), "workload"),
             (self.faults.len(), "fault"),
         ];
-        let amounts = amounts.map(|(number, noun)| count(number as u64, noun)).join(", ");
+        let mut amounts = amounts.map(|(number, noun)| count(number as u64, noun)).to_vec();
+        if !self.zones.is_empty() {
+            amounts.insert(2, count(self.zones.names().len() as u64, "zone"));
+        }
+        let amounts = amounts.join(", ");
         format!("{amounts} in {}", lictor_core::duration::format(self.duration))
     }
 

@@ -14,9 +14,10 @@ use super::calm::{Calm, Spells};
 use super::certificates::Authority;
 use super::recorder::Recorder;
 use super::settings;
-use super::workloads::Keys;
+use super::workloads::{Applications, Keys};
 use crate::layout::{APPLICATION, HTTP_PORT, HTTPS_PORT};
 use crate::plan::Plan;
+use crate::random::Random;
 use crate::user_config::UserConfigs;
 
 /// The hosts that run no agent. No fault hits them, except for the loss of packets.
@@ -40,6 +41,9 @@ pub(super) struct Run {
     pub(super) connector: Option<TlsConnector>,
     pub(super) calm: Calm,
     pub(super) keys: RefCell<Keys>,
+    pub(super) applications: Applications,
+    /// The source of the decisions of clients to give up.
+    pub(super) give_ups: RefCell<Random>,
     /// The restores of snapshots. One whose outcome is unknown never ends.
     pub(super) restores: Spells,
     /// The services whose application fails its checks.
@@ -52,7 +56,7 @@ pub(super) struct Run {
 impl Run {
     /// Creates the hosts, and writes the agents' files.
     pub(super) fn new(mut plan: Plan, configs: UserConfigs, recorder: Rc<Recorder>) -> Self {
-        settings::adopt_features(&mut plan.driver, &configs);
+        settings::adopt_features(&mut plan, &configs);
         let [application, operator, clients, abusers] =
             ["application", "operator", "clients", "abusers"].map(|name| Host::add(name, Hardware::default()));
         assert_eq!(application.ip(), *APPLICATION.ip(), "the application should have its address");
@@ -60,6 +64,7 @@ impl Run {
         let authority = Authority::new();
         let run = Self {
             agents: (0..plan.agents()).map(|number| Agent::create(number, &plan)).collect(),
+            give_ups: RefCell::new(Random::new(plan.seed, "give up")),
             connector: plan.driver.https.then(|| authority.connector()),
             plan,
             configs,
@@ -67,6 +72,7 @@ impl Run {
             hosts: Hosts { application, operator, clients, abusers },
             calm: Calm::default(),
             keys: RefCell::default(),
+            applications: Applications::default(),
             restores: Spells::default(),
             failing_services: RefCell::default(),
             losses_ppm: RefCell::default(),
@@ -74,6 +80,12 @@ impl Run {
         };
         for agent in &run.agents {
             settings::install(&run, agent, &authority).expect("the run's directory should be writable");
+            for other in &run.agents[..agent.number] {
+                let delay = run.plan.zones.delay(agent.number, other.number);
+                if !delay.is_zero() {
+                    net::set_delay(agent.host, other.host, delay);
+                }
+            }
         }
         run.change_losses(|_| {});
         run

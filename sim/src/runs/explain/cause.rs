@@ -145,8 +145,10 @@ fn slow_cluster(plan: &Plan, options: &Options) -> Option<String> {
         all[servers.len() / 2]
     };
     let (low, high) = plan.network.latency_us;
+    let rtt_from = |leader: usize| of_quorum(&|host| plan.zones.delay(leader, host).as_micros() as u64 * 2);
+    let between_zones = (0..servers.len()).map(rtt_from).min()?;
     let delays = [
-        ("a round trip on the network", low + high + plan.network.jitter_us),
+        ("a round trip on the network", low + high + plan.network.jitter_us + between_zones),
         ("a disk sync", of_quorum(&|host| servers[host].sync_us.0.midpoint(servers[host].sync_us.1))),
         ("a processing step", of_quorum(&|host| servers[host].step_us.0.midpoint(servers[host].step_us.1))),
     ];
@@ -170,7 +172,7 @@ mod tests {
     /// Builds a violation of `rule` on the hosts n1 and n2, and returns its diagnosed cause. `drifts` holds each host's
     /// clock drift, in parts per million.
     fn cause(rule: &str, drifts: [i32; 3]) -> Option<String> {
-        let mut plan: Plan = "{}".parse().unwrap();
+        let mut plan: Plan = r#"{ "raft_multiplier": 1 }"#.parse().unwrap();
         plan.hosts.iter_mut().zip(drifts).for_each(|(host, drift)| host.drift_ppm = drift);
         let violation = Violation::new(rule, "").about([Subject::Host(0), Subject::Host(1)]);
         find(&plan, &Recording::default(), &violation, Instant::from_millis(5_000))

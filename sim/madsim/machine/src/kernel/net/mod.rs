@@ -17,7 +17,7 @@ mod stream;
 pub(crate) mod tcp;
 pub(crate) mod udp;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;
@@ -59,6 +59,11 @@ pub fn set_conditions(conditions: Conditions) {
     world::with(|world| world.network.conditions = conditions);
 }
 
+/// Adds `delay` to the latency of all packets between two hosts, in each direction.
+pub fn set_delay(one: Host, other: Host, delay: Duration) {
+    world::with(|world| world.network.delays.extend([((one, other), delay), ((other, one), delay)]));
+}
+
 /// Drops all packets from one host to another, until each such call has been followed by a call to [`mend`].
 pub fn cut(from: Host, to: Host) {
     world::with(|world| *world.network.cuts.entry((from, to)).or_default() += 1);
@@ -67,6 +72,17 @@ pub fn cut(from: Host, to: Host) {
 /// Undoes one call to [`cut`].
 pub fn mend(from: Host, to: Host) {
     world::with(|world| *world.network.cuts.get_mut(&(from, to)).expect("the link should be cut") -= 1);
+}
+
+/// Returns whether the packets from one host to another are dropped because of a [`cut`].
+#[must_use]
+pub fn is_cut(from: Host, to: Host) -> bool {
+    world::with(|world| world.network.is_cut(from, to))
+}
+
+/// Lets two hosts stand for two processes on one machine, whose packets do not cross the network.
+pub fn share_machine(one: Host, other: Host) {
+    world::with(|world| world.network.local_links.extend([(one, other), (other, one)]));
 }
 
 /// The number of a socket. Numbers are never reused.
@@ -82,8 +98,12 @@ pub(crate) enum Protocol {
 #[derive(Default)]
 pub(crate) struct Network {
     conditions: Conditions,
+    /// The additional latency of each directed link that has any.
+    delays: BTreeMap<(Host, Host), Duration>,
     /// The number of cuts of each directed link.
     cuts: BTreeMap<(Host, Host), u32>,
+    /// The directed links between hosts that share a machine.
+    local_links: BTreeSet<(Host, Host)>,
     sockets: BTreeMap<SocketId, Socket>,
     /// The listeners and the UDP sockets, by port.
     bound: BTreeMap<(Host, Protocol, u16), Vec<SocketId>>,
@@ -171,17 +191,40 @@ impl World {
     /// Draws whether a packet arrives.
     fn delivers(&mut self, from: Host, to: Host) -> bool {
         let is_cut = self.network.is_cut(from, to);
-        from == to || self.hosts[to.0].is_powered && !is_cut && !self.chance(self.network.conditions.loss_ppm)
+        let is_local = self.network.local_links.contains(&(from, to));
+        let loss_ppm = if is_local { 0 } else { self.network.conditions.loss_ppm };
+        from == to || self.hosts[to.0].is_powered && !is_cut && !self.chance(loss_ppm)
     }
 
-    /// Draws the time at which a packet arrives that is sent now.
-    fn arrival(&mut self) -> Duration {
+    /// Returns the additional latency between a host and an address.
+    fn delay(&self, host: Host, peer: SocketAddr) -> Duration {
+        let delays = &self.network.delays;
+        if delays.is_empty() {
+            return Duration::ZERO;
+        }
+        self.host_at(host, peer).and_then(|peer| delays.get(&(host, peer))).copied().unwrap_or_default()
+    }
+
+    /// Returns the additional latency of a connection.
+    fn stream_delay(&self, id: SocketId) -> Duration {
+        match self.network.sockets.get(&id) {
+            Some(Socket { host, kind: Kind::Stream(stream), .. }) => self.delay(*host, stream.peer),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Draws the time at which a packet arrives that is sent now, over a link with the additional latency `delay`.
+    fn arrival(&mut self, delay: Duration) -> Duration {
         let half = self.network.conditions.latency / 2;
-        time::elapsed() + half + self.up_to(half)
+        time::elapsed() + delay + half + self.up_to(half)
     }
 
     fn send(&mut self, packet: Packet) {
-        let at = self.arrival();
+        let delay = match &packet {
+            Packet::Datagram { host, from, .. } => self.delay(*host, *from),
+            Packet::Stream(id, _) => self.stream_delay(*id),
+        };
+        let at = self.arrival(delay);
         self.schedule(at, Event::Network(packet));
     }
 
