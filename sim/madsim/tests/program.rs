@@ -169,11 +169,21 @@ fn fault_that_never_strikes_is_no_pass_unless_it_is_optional() {
 }
 
 #[test]
-fn zones_delay_writes_and_an_isolated_zone_stays_connected_inside() {
+fn write_waits_for_a_round_trip_between_zones() {
+    let workspace = Workspace::new();
+    let plan = json!({ "zones": 3, "zone_rtt": "200ms", "clients": 1, "duration": "3s", "recovery": "0s" });
+    workspace.write("plan.json", plan);
+    let result = workspace.run_json(&["run", "--plan", "plan.json"], 0);
+    let median = result["figures"]["write_latency"]["median_seconds"].as_f64().unwrap();
+    assert!((0.2..0.5).contains(&median), "{result}");
+}
+
+#[test]
+fn isolated_zone_stays_connected_inside() {
     let workspace = Workspace::new();
     let plan = json!({
-        "zones": { "big": ["n1", "n2"], "small": ["n3"] }, "zone_rtt": "200ms", "clients": 1, "duration": "6s",
-        "recovery": "0s", "faults": [{ "at": "2s", "isolate": { "zone": "big" }, "for": "4s" }],
+        "zones": { "big": ["n1", "n2"], "small": ["n3"] }, "clients": 3, "duration": "6s", "recovery": "0s",
+        "max_outage": "4s", "faults": [{ "at": "1s", "isolate": { "zone": "big" }, "for": "5s" }],
     });
     workspace.write("plan.json", plan);
     let (out, _) = workspace.run(&["run", "--plan", "plan.json", "-v"], 0);
