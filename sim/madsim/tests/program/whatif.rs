@@ -151,6 +151,7 @@ fn documented_questions_get_the_documented_verdicts() {
         assert!(!sessions.is_empty(), "{page} asks no question");
         for session in sessions {
             let (options, shown) = session.split("```").next().unwrap().split_once('\n').unwrap();
+            let options = options.split(" --seeds ").next().unwrap();
             let (printed, _) = workspace.run(&words(&format!("{SHORT} {options}")), 0);
             for line in shown.lines().filter(|line| line.contains("the loss of")) {
                 assert!(printed.contains(line), "`{options}` does not print\n{line}\nbut\n{printed}");

@@ -235,7 +235,7 @@ fn report(args: &Args, answer: &Answer<'_>, configs: &Configs, is_interrupted: b
         tell!(args.json, "{}", verdict::wrap(sentence, COLUMNS).join("\n  "));
     }
     if answer.seeds() > 0 {
-        tell!(args.json, "\n{}", (table::tables(answer) + &table::notes(answer).join("\n")).trim_end());
+        tell!(args.json, "\n{}", [table::tables(answer), table::notes(answer).join("\n")].join("\n").trim_end());
     }
 
     if let Some(path) = &args.picture {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use lictor_core::duration;
+use lictor_sim::stats::span;
 use serde_json::{Value, json};
 
 use crate::plan::{MAX_CLIENT_AGENTS, Plan};
@@ -35,7 +36,7 @@ pub(super) struct Setup {
     #[arg(long, value_name = "FAULT", default_value = "power-cut")]
     pub(super) by: Cause,
     /// How long the loss lasts, from 10s to 10m
-    #[arg(long = "for", value_name = "TIME", default_value = "40s", value_parser = parse_length)]
+    #[arg(long = "for", value_name = "TIME", default_value = "45s", value_parser = parse_length)]
     pub(super) length: Duration,
     /// Number of servers
     #[arg(long, value_name = "N", default_value = "3", value_parser = parse_servers)]
@@ -220,11 +221,10 @@ impl Setup {
     pub(super) fn distance(&self) -> String {
         let times = match &self.zone_rtt {
             Some(ZoneRtt::Pairs(pairs)) => {
-                Vec::from_iter(pairs.iter().map(|(pair, time)| format!("{pair} {}", duration::format(*time))))
-                    .join(", ")
+                Vec::from_iter(pairs.iter().map(|(pair, time)| format!("{pair} {}", span(*time)))).join(", ")
             }
-            Some(ZoneRtt::Uniform(time)) => duration::format(*time),
-            None => duration::format(DEFAULT_ZONE_RTT),
+            Some(ZoneRtt::Uniform(time)) => span(*time),
+            None => span(DEFAULT_ZONE_RTT),
         };
         format!("round trips of {times}")
     }

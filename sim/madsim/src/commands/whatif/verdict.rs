@@ -24,12 +24,13 @@ pub(super) fn sentences(answer: &Answer<'_>, max_outage: Option<Duration>) -> Ve
     sentences.iter().map(|text| format!("{}{}.", text[..1].to_uppercase(), &text[1..])).collect()
 }
 
-/// Breaks a text at spaces, into lines of at most `columns` characters. A longer word gets a line of its own.
+/// Breaks a text at spaces, into lines of about `columns` characters. A number keeps its unit.
 pub(super) fn wrap(text: &str, columns: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
+        let is_unit = ["s", "ms", "µs"].contains(&word.trim_end_matches(['.', ',']));
         match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < columns => line.extend([" ", word]),
+            Some(line) if is_unit || line.chars().count() + word.chars().count() < columns => line.extend([" ", word]),
             _ => lines.push(word.to_owned()),
         }
     }
@@ -145,7 +146,7 @@ fn latencies(answer: &Answer<'_>, rows: &[&Row<'_>]) -> Option<String> {
 fn wait(answer: &Answer<'_>, rows: &[&Row<'_>], figure: Figure) -> Option<String> {
     let (event, failure) = match figure {
         Figure::Takeover => ("a lost machine's lock is taken over", "a lost machine's lock is not always taken over"),
-        _ => ("its services leave discovery", "its services do not always leave discovery"),
+        _ => ("a lost machine's services leave discovery", "a lost machine's services do not always leave discovery"),
     };
     let has_no_end = |row: &&Row<'_>| row.readings(figure).any(|(_, reading)| reading == Reading::NoEnd);
     if rows.iter().any(has_no_end) {
