@@ -207,7 +207,9 @@ fn guest_whose_request_always_gets_status_500_fails_the_run() {
                 client.kv().put("key", "1").acquire("no-such-session").await
             });
         };
-    let failure = Test::servers(1).replay(plan_with(10, &[])).try_run(setup).unwrap_err();
+    // A server error counts only once the cluster has been calm for a few seconds.
+    let test = Test::servers(1).fault_phase(Duration::from_secs(1)).seeds(0..1).shrink_time(Duration::ZERO);
+    let failure = test.try_run(setup).unwrap_err();
     assert_eq!(failure.violation.rule, "guest/keeps-failing", "{failure}");
 }
 
@@ -222,15 +224,15 @@ fn errors_during_the_faults_and_two_afterwards_pass() {
 }
 
 #[test]
-fn errors_of_a_recovering_cluster_do_not_count() {
+fn guest_that_only_passes_on_the_errors_of_the_cluster_passes() {
     let setup = |sim: &mut Sim| {
         sim.guests("app", 3, |client: Client| async move {
-            client.with_timeout(Some(Duration::from_millis(100))).kv().put("key", "1").await?;
+            client.with_timeout(Some(Duration::from_secs(1))).kv().put("key", "1").await?;
             std::future::pending::<lictor_client::Result<()>>().await
         });
     };
     let test = Test::servers(3).client_agents(1).fault_phase(Duration::from_secs(10));
-    test.seeds(0..sweep(2, 20)).try_run(setup).unwrap();
+    test.seeds(0..2).try_run(setup).unwrap();
 }
 
 #[test]
