@@ -12,7 +12,7 @@ pub struct Figures {
     pub write_outage: Option<Period>,
     /// The latency of the successful writes.
     pub write_latency: Option<Latency>,
-    /// The latency of those writes during which every agent was present.
+    /// The latency of the writes before the first absence of an agent.
     pub write_latency_all_present: Option<Latency>,
     /// The latency of those writes during which an agent was away.
     pub write_latency_some_away: Option<Latency>,

@@ -21,6 +21,10 @@ pub struct Meter {
     writes: BTreeMap<(usize, u64), Write>,
     latencies_all_present: Vec<Duration>,
     latencies_some_away: Vec<Duration>,
+    /// The latencies after the agents' return. The leader may have moved, so they do not show the state before the fault.
+    latencies_afterwards: Vec<Duration>,
+    /// Whether an agent has gone away since the start-up.
+    has_had_absence: bool,
     outages: Outages,
     locks: Locks,
     discovery: Discovery,
@@ -96,6 +100,7 @@ impl Meter {
         if !has_changed {
             return;
         }
+        self.has_had_absence |= is_away && self.has_started();
         for ((own, _), write) in &mut self.writes {
             write.is_excused |= *own == agent;
             write.is_disturbed = true;
@@ -112,6 +117,8 @@ impl Meter {
                 if let Some(write) = write.filter(|write| self.started_at.is_some_and(|start| start <= write.sent)) {
                     let latencies = if write.is_disturbed {
                         &mut self.latencies_some_away
+                    } else if self.has_had_absence {
+                        &mut self.latencies_afterwards
                     } else {
                         &mut self.latencies_all_present
                     };
@@ -167,7 +174,9 @@ impl Meter {
     pub fn figures(&self) -> Figures {
         Figures {
             write_outage: self.write_outage(),
-            write_latency: Latency::new([&self.latencies_all_present[..], &self.latencies_some_away].concat()),
+            write_latency: Latency::new(
+                [&self.latencies_all_present[..], &self.latencies_some_away, &self.latencies_afterwards].concat(),
+            ),
             write_latency_all_present: Latency::new(self.latencies_all_present.clone()),
             write_latency_some_away: Latency::new(self.latencies_some_away.clone()),
             lock_takeover: self.locks.longest_takeover(self.now),

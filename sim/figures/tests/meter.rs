@@ -87,11 +87,12 @@ fn latency_covers_the_successful_writes_of_present_agents() {
         absence(1, 1_000, 5_000),
         write(0, 2_000, 2_080, Outcome::Committed),
         write(1, 2_000, 5_500, Outcome::Committed),
+        write(0, 5_600, 5_650, Outcome::Committed),
     ];
     let figures = measure(scripts.concat(), 6_000);
     let worst = [figures.write_latency, figures.write_latency_all_present, figures.write_latency_some_away]
         .map(|latency| latency.map(|it| (it.writes, it.worst.as_millis())));
-    assert_eq!(worst, [Some((2, 80)), Some((1, 4)), Some((1, 80))]);
+    assert_eq!(worst, [Some((3, 80)), Some((1, 4)), Some((1, 80))]);
 }
 
 #[test]

@@ -32,6 +32,7 @@ fn uneven_layout_names_the_fatal_zone_and_gives_its_outage_no_number() {
     assert_eq!(a["runs"][0]["write_outage"], "no end");
     assert_eq!(b["survives"], true, "{text}");
     assert!(outage(b) < 5.0, "{text}");
+    assert_eq!(a["write_latency_before"], b["write_latency_before"], "the runs differ only from the loss on");
     assert!(text.contains("does not survive the loss of zone a (2 of 3 servers)"), "{text}");
     assert!(text.contains("The cluster survives the loss of zone b."), "{text}");
     assert!(text.lines().any(|line| words(line).starts_with(&["a", "no", "end"])), "{text}");
@@ -142,11 +143,9 @@ fn interruption_ends_the_runs_and_removes_their_directories() {
 #[test]
 fn documented_questions_get_the_documented_verdicts() {
     let workspace = Workspace::new();
-    workspace.write("agent.hcl", "enrollment { enabled = true }");
     for page in sweep(&["README.md"][..], &["README.md", "docs/guide/whatif.md"]) {
         let text = fs::read_to_string(format!("{}/../../{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-        let text =
-            text.replace("\\\n", "").replace("cargo madsim", "lictor-madsim").replace("/etc/lictor", "agent.hcl");
+        let text = text.replace("\\\n", "").replace("cargo madsim", "lictor-madsim");
         let sessions: Vec<&str> = text.split("\n$ lictor-madsim whatif").skip(1).collect();
         assert!(!sessions.is_empty(), "{page} asks no question");
         for session in sessions {

@@ -144,7 +144,9 @@ impl Row<'_> {
     pub(super) fn add(&mut self, seed: u64, report: Report) {
         let totals = &report.totals;
         let why = if let Some(failure) = &report.failure {
-            format!("breaks the rule {}: {}", failure.rule, failure.message)
+            let is_distant = failure.rule == "start/cluster-forms" && self.setup.zones() > 1;
+            let hint = if is_distant { ". Distant zones need a higher performance.raft_multiplier" } else { "" };
+            format!("breaks the rule {}: {}{hint}", failure.rule, failure.message)
         } else if totals.faults == 0 || totals.skipped_faults > 0 {
             "has skipped the fault, so nothing was lost".to_owned()
         } else if totals.figures.write_outage.is_none() {

@@ -145,8 +145,13 @@ fn latencies(answer: &Answer<'_>, rows: &[&Row<'_>]) -> Option<String> {
 /// Describes the lock takeover or the removal from discovery.
 fn wait(answer: &Answer<'_>, rows: &[&Row<'_>], figure: Figure) -> Option<String> {
     let (event, failure) = match figure {
-        Figure::Takeover => ("a lost machine's lock is taken over", "a lost machine's lock is not always taken over"),
-        _ => ("a lost machine's services leave discovery", "a lost machine's services do not always leave discovery"),
+        Figure::Takeover => {
+            ("a lost machine's lock is typically taken over", "a lost machine's lock is not always taken over")
+        }
+        _ => (
+            "a lost machine's services typically leave discovery",
+            "a lost machine's services do not always leave discovery",
+        ),
     };
     let has_no_end = |row: &&Row<'_>| row.readings(figure).any(|(_, reading)| reading == Reading::NoEnd);
     if rows.iter().any(has_no_end) {
