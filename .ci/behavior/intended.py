@@ -132,4 +132,9 @@ INTENDED = [
         "is refused: .*need the same port.*",
         "The agent could start on no machine.",
     ),
+    Intended(
+        r"lictor status.* -format=json.*",
+        r"output\.\S*Causes\[.*",
+        "The checks of a service share a cause only if they fail alike. One node was given another node's error.",
+    ),
 ]
