@@ -20,8 +20,9 @@ const UNKNOWN: u8 = 2;
 #[derive(Debug, clap::Args)]
 #[command(
     long_about = "Shows whether a token has a permission, and which rule, policy, role, identity or default policy\n\
-                        decides. A token may always check itself. Checking another token needs acl:read.\n\n\
-                        The exit status is 0 if the permission is allowed, 1 if it is denied, and 2 after an error.\n\n    \
+                        decides. Any token may ask for its own verdict. The rule and other tokens need acl:read.\n\n\
+                        The exit status is 0 if the permission is allowed, 1 if it is denied or the command line is\n\
+                        invalid, and 2 if the servers give no answer or the permission is malformed.\n\n    \
                         $ lictor acl check -token-file=app.token service:read web\n    \
                         $ lictor acl check -id=6a1253d2 key_prefix:write app/\n    \
                         $ lictor acl check operator:read"
@@ -90,6 +91,14 @@ fn screen(decision: &AccessDecision, permission: &str, wanted: &Rule) -> String 
     if !decision.allowed && lacks_own_rule {
         let _ =
             writeln!(text, "To allow it, add this rule to a policy of the token: {}", one_line(&wanted.to_string()));
+    }
+    if decision.basis == "hidden" {
+        if !decision.allowed {
+            let _ = writeln!(text, "The token lacks: {}", one_line(&wanted.to_string()));
+        }
+        if let Some(accessor) = decision.accessor_id.get(..8) {
+            let _ = writeln!(text, "To see the rule, repeat the command with -id={accessor} and a token that has acl:read.");
+        }
     }
     text
 }

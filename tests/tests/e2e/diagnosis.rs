@@ -173,25 +173,27 @@ fn decision_names_its_rule_and_agrees_with_requests(agent: &Agent) {
     let created = put(agent, "acl/token", &created);
     let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| created[field].as_str().unwrap());
 
+    let other = |question: &str| format!("acl check -id={accessor} {question}");
     for (key, reason) in [
         ("app/color", r#"key_prefix "app/" { policy = "write" }, from policy direct."#),
         ("app/vault/a", r#"key_prefix "app/vault/" { policy = "deny" }, from policy direct."#),
-        ("app/frozen", r#"key "app/frozen" { policy = "read" }, from role team."#),
+        ("app/frozen", r#"key "app/frozen" { policy = "read" }, from policy inner of role team."#),
         ("other", r#"add this rule to a policy of the token: key "other" { policy = "write" }"#),
     ] {
         let is_denied = ask(agent, secret, "PUT", &format!("/v1/kv/{key}"), "1").status == 403;
         assert_eq!(is_denied, key != "app/color");
-        expect(agent, secret, &format!("acl check key:write {key}"), is_denied.into(), &[reason]);
+        expect(agent, ROOT, &other(&format!("key:write {key}")), is_denied.into(), &[reason]);
+        expect(agent, secret, &format!("acl check key:write {key}"), is_denied.into(), &["needs acl:read", "-id="]);
     }
-    expect(agent, secret, "acl check service:write Shop", 0, &["ALLOWED", "from service identity shop."]);
-    expect(agent, secret, "acl check acl:read", 1, &["DENIED", "the default policy never allows it"]);
-    expect(agent, "", "acl check operator:read", 1, &["Anonymous Token", "the default policy denies it"]);
+    expect(agent, ROOT, &other("service:write Shop"), 0, &["ALLOWED", "from service identity shop."]);
+    expect(agent, ROOT, &other("acl:read"), 1, &["DENIED", "the default policy never allows it"]);
+    expect(agent, "", "acl check operator:read", 1, &["Anonymous Token", r#"lacks: operator = "read""#]);
     expect(agent, ROOT, "acl check acl:write", 0, &["The token has all permissions."]);
 
-    // Only `acl:read` reveals the policies of a role, the rules below a prefix, and other tokens.
+    // Without `acl:read`, a rule that denies looks like a missing rule.
     let own = |question: &str| json_of(agent, secret, &format!("acl check {question}")).to_string();
+    assert_eq!(own("key:read app/vault/a").replace("app/vault/a", "other"), own("key:read other"));
     assert!(!own("key:read app/frozen").contains("inner") && !own("key_prefix:read app/").contains("vault"));
-    let other = |question: &str| format!("acl check -id={accessor} {question}");
     expect(agent, ROOT, &other("key:read app/frozen"), 0, &["from policy inner of role team."]);
     expect(agent, ROOT, &other("key_prefix:read app/"), 1, &[r#"key_prefix "app/vault/" { policy = "deny" }"#]);
     expect(agent, ROOT, &other("key_prefix:write app/public/"), 0, &["from policy direct."]);
@@ -223,9 +225,9 @@ fn another_datacenter_answers_by_its_own_data_and_default_policy() {
     expect(&here, ROOT, "locks -datacenter=dc2", 0, &["leader held remote host"]);
     expect(&here, ROOT, "locks", 0, &["No lock is held."]);
     let secret = token(&here, r#"key "closed" { policy = "deny" }"#);
-    expect(&here, &secret, "acl check key:read open", 1, &["default policy denies"]);
-    expect(&here, &secret, "acl check -datacenter=dc2 key:read open", 0, &["default policy allows"]);
-    expect(&there, &secret, "acl check key:read closed", 1, &[r#"key_prefix "closed" { policy = "deny" }"#]);
+    expect(&here, &secret, "acl check key:read open", 1, &["DENIED"]);
+    expect(&here, &secret, "acl check -datacenter=dc2 key:read open", 0, &["ALLOWED"]);
+    expect(&there, &secret, "acl check key:read closed", 1, &["DENIED"]);
     expect(&there, ROOT, "acl check -id=anonymous key:read a", 2, &["dc2 has no current replica"]);
 }
 

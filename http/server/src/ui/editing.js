@@ -102,7 +102,9 @@
       const token = lictor().token();
       const response = await fetch(link.href, { headers: token ? { "X-Consul-Token": token } : {}, cache: "no-store" });
       if (!response.ok) return lictor().report(`Exporting failed: ${(await response.text()).slice(0, 300)}.`);
-      const href = URL.createObjectURL(await response.blob());
+      const file = await response.blob();
+      if (lictor().token() !== token) return;
+      const href = URL.createObjectURL(file);
       const download = response.headers.get("Content-Disposition")?.split("filename=")[1] ?? "keys.json";
       Object.assign(document.createElement("a"), { href, download }).click();
       setTimeout(() => URL.revokeObjectURL(href), 60_000);

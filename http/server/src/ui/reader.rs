@@ -49,6 +49,8 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a call that only chooses among servers.
 const BRIEF_TIMEOUT: Duration = Duration::from_millis(500);
 
+const TIMED_OUT: &str = "no server responded in time";
+
 /// The context of a request: the UI, the requested page and the token.
 #[derive(Clone, Copy)]
 pub(super) struct Visitor<'v> {
@@ -347,13 +349,17 @@ impl<'r> Reader<'r> {
     pub(super) async fn locks(&self, sessions: &[Arc<Session>]) -> Result<locks::Report, Failure> {
         let request = Request::from(operator::Request::Locks { prefix: Key::new(), read: stale() });
         let unrecorded = Self::new(self.visitor);
-        if let Ok(Response::Locks(read)) = unrecorded.read(request.clone()).await
-            && !read.value.is_truncated
-        {
-            let seen = read.value.clone();
-            let is_unchanged = move |now: &Response| matches!(now, Response::Locks(now) if now.value.is_same(&seen));
-            self.sources().probes.push((self.visitor.call(request), Box::new(is_unchanged)));
-            return Ok(*read.value);
+        match unrecorded.read(request.clone()).await {
+            Ok(Response::Locks(read)) if !read.value.is_truncated => {
+                let seen = read.value.clone();
+                let is_unchanged =
+                    move |now: &Response| matches!(now, Response::Locks(now) if now.value.is_same(&seen));
+                self.sources().probes.push((self.visitor.call(request), Box::new(is_unchanged)));
+                return Ok(*read.value);
+            }
+            // A larger read would only add to the load of servers that are too slow.
+            Err(failure) if failure == Failure::unavailable(TIMED_OUT) => return Err(self.note(failure)),
+            _ => {}
         }
         // Servers of the previous release cannot list locks, and a listing of all keys has no limit.
         let is_relevant = |entry: &Arc<Entry>| entry.session.is_some() || locks::semaphore_record_of(entry).is_some();
@@ -473,7 +479,7 @@ impl<'r> Reader<'r> {
     async fn call(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
         let mut call = self.visitor.call(request);
         let reply = timeout(limit, self.visitor.ui.call.call(call.clone())).await;
-        let reply = reply.map_err(|_| Failure::unavailable("no server responded in time"));
+        let reply = reply.map_err(|_| Failure::unavailable(TIMED_OUT));
         let mut response = reply.and_then(|reply| Ok(reply?)).map_err(|failure| self.note(failure))?;
         let is_health = matches!(call.request, Request::Health(_));
         if let (Some(meta), Some(read)) = (response.meta_mut(), call.request.read_options_mut()) {

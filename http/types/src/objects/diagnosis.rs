@@ -105,7 +105,7 @@ objects! {
     struct AccessDecision {
         /// Whether the token has the permission.
         "Allowed" allowed: bool,
-        /// What has decided: `rule`, `hidden-rule`, `default-policy`, `needs-rule`, `management`, `not-enforced`,
+        /// What has decided: `rule`, `hidden`, `default-policy`, `needs-rule`, `management`, `not-enforced`,
         /// `down-policy`, `unparsable`, `invalid-token` or `disabled`.
         "Basis" basis: String,
         /// The deciding rule in the syntax of policies, or an empty string.
@@ -120,10 +120,10 @@ objects! {
         "Token" token: String,
     }
 
-    /// A policy, role or identity from which a token has a rule.
+    /// A policy or identity from which a token has a rule.
     struct RuleSource {
-        /// The kind of source. Without `acl:read`, a role stands for its policies and identities.
-        "Kind" kind: String as "'policy' | 'service identity' | 'node identity' | 'role' | 'token'",
+        /// The kind of source.
+        "Kind" kind: String as "'policy' | 'service identity' | 'node identity' | 'token'",
         /// The name of the source.
         "Name" name: String,
         /// The role that links the token to the source.

@@ -3,7 +3,7 @@
 //!
 //! The matches on requests and responses are exhaustive, so a new variant does not compile until it is handled here.
 
-use lictor_core::acl::Access;
+use lictor_core::acl::{Access, Basis};
 use lictor_core::api::acl::{self, Permission, Records};
 use lictor_core::api::activity::Subject;
 use lictor_core::api::catalog::{Check, Node, Service};
@@ -187,7 +187,7 @@ impl Shown {
     /// Records the permission to see a decision. A caller that is told it has a permission must also have it.
     fn decision(&mut self, decision: &acl::Decision, request: &Request) {
         let Request::Acl(acl::Request::Check { token, wanted, .. }) = request else { return };
-        if token.is_some() || decision.origins.iter().any(|origin| origin.role.is_some()) {
+        if token.is_some() || !decision.origins.is_empty() || matches!(decision.basis, Basis::Rule(_)) {
             self.read("acl", "");
         }
         if token.is_none() && decision.is_allowed && !wanted.is_prefix {

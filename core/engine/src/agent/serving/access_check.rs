@@ -3,9 +3,9 @@
 use uuid::Uuid;
 
 use crate::agent::Agent;
-use crate::api::acl::{Decision, Origin, Token};
+use crate::api::acl::{Decision, Token};
 use crate::api::{Error, Reply, Response};
-use crate::rules::acl::{Access, Authority, Basis, Rule, compared_name};
+use crate::rules::acl::{Access, Authority, Basis, Rule};
 use crate::state::authorize;
 
 /// The maximum number of sources that a decision names.
@@ -36,7 +36,7 @@ impl Agent {
             }
         };
         if caller.acl_access() < Access::Read {
-            redact(&mut decision, wanted);
+            redact(&mut decision);
         }
         decision.origins.truncate(ORIGINS);
         Ok(Response::Decision(Box::new(decision)))
@@ -79,16 +79,10 @@ impl Agent {
     }
 }
 
-/// Removes what only `acl:read` may reveal: the contents of roles, and names that the request does not contain.
-fn redact(decision: &mut Decision, wanted: &Rule) {
-    if let Basis::Rule(rule) = &decision.basis
-        && rule.resource == wanted.resource
-        && !compared_name(wanted).starts_with(&rule.name)
-    {
-        decision.basis = Basis::HiddenRule;
-        decision.origins.clear();
+/// Removes what only `acl:read` may reveal: the token's rules, their sources, and whether any rule covers the name.
+fn redact(decision: &mut Decision) {
+    if matches!(decision.basis, Basis::Rule(_) | Basis::DefaultPolicy | Basis::NeedsRule) {
+        decision.basis = Basis::Hidden;
     }
-    decision.origins = std::mem::take(&mut decision.origins).into_iter().map(Origin::without_role_details).collect();
-    decision.origins.sort();
-    decision.origins.dedup();
+    decision.origins.clear();
 }

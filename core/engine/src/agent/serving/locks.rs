@@ -1,10 +1,13 @@
-//! Lists the locks and lock delays below a key prefix. The cost depends on the number of locks, not of keys.
+//! Lists the locks and lock delays below a key prefix. The cost depends on the number of all locks, not of keys.
 
 use std::collections::BTreeSet;
 
 use crate::agent::Agent;
 use crate::api::locks::{Delay, Lock, MAX_LOCKS, Report, semaphore_record_of};
 use crate::rules::acl::Authority;
+
+/// The maximum total size of the semaphores' records in a report. The slots of further semaphores are unknown.
+const MAX_RECORD_BYTES: usize = 8 << 20;
 
 impl Agent {
     /// Returns the locks below `prefix` that the caller may read.
@@ -33,6 +36,11 @@ impl Agent {
         let records: BTreeSet<_> = locks.iter().filter_map(|lock| semaphore_record_of(&lock.entry)).collect();
         // A record outside the prefix is omitted, because a request must not reach a key that it does not name.
         let semaphores = records.iter().filter(|key| is_listed(key)).filter_map(|key| store.shared_entry(key));
+        let mut record_bytes = 0;
+        let semaphores = semaphores.take_while(|record| {
+            record_bytes += record.value.len();
+            record_bytes <= MAX_RECORD_BYTES
+        });
 
         let delays = store.lock_delays().filter(|(key, _)| is_listed(key)).filter_map(|(key, delay)| {
             let remaining = self.leadership.lock_delays.remaining(self.cx.now, delay);

@@ -15,8 +15,8 @@ pub struct Decision {
     pub is_allowed: bool,
     /// The reason.
     pub basis: Basis,
-    /// The sources of the deciding rule. The list is empty if no rule decides, or if the server's datacenter does not
-    /// store the token.
+    /// The sources of the deciding rule. The list is empty if no rule decides, if the caller lacks `acl:read`, or
+    /// if the server's datacenter does not store the token.
     pub origins: Vec<Origin>,
     /// The token's accessor, or `None` if no stored token has decided.
     pub accessor: Option<Uuid>,
@@ -46,8 +46,6 @@ pub enum OriginKind {
     ServiceIdentity,
     /// A node identity.
     NodeIdentity,
-    /// A role whose policies and identities the caller may not read.
-    Role,
 }
 
 impl OriginKind {
@@ -59,7 +57,6 @@ impl OriginKind {
             Self::Policy => "policy",
             Self::ServiceIdentity => "service identity",
             Self::NodeIdentity => "node identity",
-            Self::Role => "role",
         }
     }
 }
@@ -68,14 +65,6 @@ impl Origin {
     /// Creates a source that is linked directly to a token.
     pub fn new(kind: OriginKind, name: impl Into<String>) -> Self {
         Self { kind, name: name.into(), role: None }
-    }
-
-    /// Returns the source as the token's holder may know it. A token can read its own links, but not those of its roles.
-    pub(crate) fn without_role_details(self) -> Self {
-        match self.role {
-            Some(role) => Self::new(OriginKind::Role, role),
-            None => self,
-        }
     }
 }
 
@@ -111,7 +100,7 @@ impl Decision {
             }
             Basis::Management => format!("The token has all permissions{from}"),
             Basis::Rule(rule) => format!("The deciding rule is {rule}{from}"),
-            Basis::HiddenRule => "A rule below the prefix denies it. Seeing that rule needs acl:read".to_owned(),
+            Basis::Hidden => format!("A rule or the default policy {verb} it. Seeing which one needs acl:read"),
             Basis::DefaultPolicy => format!("No rule covers it, so the default policy {verb} it"),
             Basis::NeedsRule => "No rule covers it, and the default policy never allows it".to_owned(),
             Basis::NotEnforced => "The settings of the servers do not enforce this permission".to_owned(),

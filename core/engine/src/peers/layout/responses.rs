@@ -198,10 +198,10 @@ enums! {
         V12: 16 SnapshotRestored
     }
     Basis {
-        0 Disabled, 1 Management, 2 Rule(rule), 3 HiddenRule, 4 DefaultPolicy, 5 NeedsRule, 6 NotEnforced, 7 DownPolicy,
+        0 Disabled, 1 Management, 2 Rule(rule), 3 Hidden, 4 DefaultPolicy, 5 NeedsRule, 6 NotEnforced, 7 DownPolicy,
         8 Unparsable, 9 InvalidToken
     }
-    OriginKind { 0 Token, 1 Policy, 2 ServiceIdentity, 3 NodeIdentity, 4 Role }
+    OriginKind { 0 Token, 1 Policy, 2 ServiceIdentity, 3 NodeIdentity }
     EventFilter { 0 Node, 1 Service, 2 Tag }
     UuidError { 0 Length, 1 Hyphens(count), 2 HalfByte, 3 Digit(byte) }
     Busy {

@@ -6,7 +6,6 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 pub use self::explain::Basis;
-pub(crate) use self::explain::compared_name;
 use super::commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, command_of_job_key, command_of_key};
 use super::key_range::{KeyRange, Readable};
 use super::policy::{Access, Policy, Prefixes, stricter};

@@ -26,7 +26,7 @@ pub(crate) fn json(decision: &Decision) -> AccessDecision {
         Basis::Disabled => "disabled",
         Basis::Management => "management",
         Basis::Rule(_) => "rule",
-        Basis::HiddenRule => "hidden-rule",
+        Basis::Hidden => "hidden",
         Basis::DefaultPolicy => "default-policy",
         Basis::NeedsRule => "needs-rule",
         Basis::NotEnforced => "not-enforced",

@@ -78,6 +78,7 @@ function adopt(token, time) {
   signInDialog().close();
   part("token").textContent = token ? "Token" : "Sign in";
   clearPage();
+  if (isSubmitting) report("The change could not be confirmed, because the token changed before the answer arrived.");
   return true;
 }
 

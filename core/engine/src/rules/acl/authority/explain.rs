@@ -20,8 +20,8 @@ pub enum Basis {
     Management,
     /// This rule takes precedence over the token's other rules.
     Rule(Rule),
-    /// A rule below the requested prefix withholds the permission, and the caller may not read that rule.
-    HiddenRule,
+    /// A rule or the default policy decides, and the caller may not know which.
+    Hidden,
     /// No rule matches, so the default policy applies.
     DefaultPolicy,
     /// No rule matches, and the default policy never grants this permission.
@@ -127,7 +127,7 @@ impl Authority {
 }
 
 /// Returns the name of `wanted` in the form in which rules store names.
-pub(crate) fn compared_name(wanted: &Rule) -> Vec<u8> {
+fn compared_name(wanted: &Rule) -> Vec<u8> {
     match wanted.resource {
         Resource::Key | Resource::Event | Resource::Command => wanted.name.to_vec(),
         _ => without_case(&wanted.name_text()).as_bytes().to_vec(),
