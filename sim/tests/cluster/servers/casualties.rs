@@ -9,9 +9,11 @@ fn passes(servers: u32, scenario: &str, duration: &str, faults: &str, rule: &str
     // The hostile client's writes would excuse some services.
     let access = if scenario.ends_with("+acl") { r#""access": { "pause": "90s" },"# } else { "" };
     let clients = sweep(r#"[{ "think": "5s" }]"#, "1");
+    // Short intervals let the cluster settle before the first fault, and shorten the final checks.
+    let pool = r#"{ "retry_ms": 1000, "push_pull_ms": 5000, "reconnect_ms": 3000, "sync_ms": 10000 }"#;
     let faults = faults.replace("AGENT", &format!("n{}", servers + 1));
     let plan = format!(
-        r#"{{ "scenario": "{scenario}", "servers": {servers}, "client_agents": 1, "clients": {clients},
+        r#"{{ "scenario": "{scenario}", "servers": {servers}, "client_agents": 1, "clients": {clients}, "pool": {pool},
               "raft_multiplier": 5, "duration": "{duration}", "recovery": "2s", {access} "faults": [{faults}] }}"#
     );
     let report = Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")).run();
