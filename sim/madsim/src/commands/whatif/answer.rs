@@ -16,6 +16,9 @@ const PERCENTILES: [usize; 4] = [99, 95, 90, 75];
 /// The number of runs that must lie above a percentile, so that it is more than the worst run again.
 const RUNS_ABOVE: usize = 2;
 
+/// A wait that begins at least this long before the end of a loss, and outlasts it, has ended only because of that end.
+const LONG_WAIT: Duration = Duration::from_secs(5);
+
 /// A figure that is a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Figure {
@@ -98,9 +101,9 @@ impl Figure {
     pub(super) fn read(self, figures: &Figures, length: Duration) -> Option<Reading> {
         let wait = |period: Period| {
             // A short wait can also happen to span the end of the loss, or of the run.
-            let began_with_loss = period.start <= LOSS_AT + length / 2;
+            let is_long = period.start <= LOSS_AT + length / 2 || period.start + LONG_WAIT <= LOSS_AT + length;
             let outlasts_loss = !period.is_complete || period.end() >= LOSS_AT + length;
-            if began_with_loss && outlasts_loss { Reading::NoEnd } else { Reading::Took(period.length) }
+            if is_long && outlasts_loss { Reading::NoEnd } else { Reading::Took(period.length) }
         };
         let typical = |latency: Latency| Reading::Took(latency.median);
         match self {
@@ -235,7 +238,12 @@ impl<'a> Answer<'a> {
     /// Returns the first flawed run, or else the first run with the longest outage.
     pub(super) fn worst_run(&self) -> Option<(&Row<'a>, u64)> {
         let flawed = self.rows.iter().find_map(|row| Some((row, row.flaw.as_ref()?.seed)));
-        let runs = self.rows.iter().flat_map(|row| row.readings(Figure::Outage).map(move |run| (row, run)));
+        let runs = self.rows.iter().flat_map(|row| {
+            // The figures of a part that keeps the quorum hide that the other machines cannot write.
+            let is_fatal = row.fate() == Fate::LosesToPartition;
+            let rank = move |(seed, outage)| (row, (seed, if is_fatal { Reading::NoEnd } else { outage }));
+            row.readings(Figure::Outage).map(rank)
+        });
         let longest = runs.min_by_key(|(_, (_, outage))| std::cmp::Reverse(*outage));
         flawed.or(longest.map(|(row, (seed, _))| (row, seed)))
     }
@@ -264,5 +272,10 @@ mod tests {
         assert_eq!(outage(20, 9_000, false), "no end");
         assert_eq!(outage(9_950, 100, true), "100 ms");
         assert_eq!(outage(14_000, 100, false), "100 ms");
+
+        let late =
+            Period { start: LOSS_AT + Duration::from_secs(30), length: Duration::from_secs(16), is_complete: true };
+        let figures = Figures { write_outage: Some(late), ..Figures::default() };
+        assert_eq!(Figure::Outage.read(&figures, Duration::from_secs(45)), Some(Reading::NoEnd));
     }
 }

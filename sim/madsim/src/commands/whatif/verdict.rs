@@ -16,6 +16,7 @@ pub(super) fn sentences(answer: &Answer<'_>, max_outage: Option<Duration>) -> Ve
         let condition = if survivors.len() < answer.rows.len() { "where it survives, " } else { "" };
         sentences.extend(outages(answer, &survivors).map(|text| format!("{condition}{text}")));
         sentences.extend(latencies(answer, &survivors));
+        sentences.extend(slowest_write(&survivors));
         sentences.extend(wait(answer, &survivors, Figure::Takeover));
         sentences.extend(wait(answer, &survivors, Figure::Removal));
         sentences.push(lost_locks(answer, &survivors));
@@ -140,6 +141,13 @@ fn latencies(answer: &Answer<'_>, rows: &[&Row<'_>]) -> Option<String> {
     let before = range(answer, rows, Figure::LatencyBefore)?;
     let during = range(answer, rows, Figure::LatencyDuring)?;
     Some(format!("a typical write takes {before} before the loss, and {during} during it"))
+}
+
+/// Describes the longest wait of a single machine, which neither the outage nor the median shows.
+fn slowest_write(rows: &[&Row<'_>]) -> Option<String> {
+    let latencies = rows.iter().flat_map(|row| row.runs.values()).filter_map(|run| run.write_latency_some_away);
+    let slowest = latencies.map(|latency| latency.worst).max()?;
+    Some(format!("the slowest successful write of a remaining machine takes {}", span(slowest)))
 }
 
 /// Describes the lock takeover or the removal from discovery.
