@@ -97,7 +97,10 @@ fn screen(decision: &AccessDecision, permission: &str, wanted: &Rule) -> String 
             let _ = writeln!(text, "The token lacks: {}", one_line(&wanted.to_string()));
         }
         if let Some(accessor) = decision.accessor_id.get(..8) {
-            let _ = writeln!(text, "To see the rule, repeat the command with -id={accessor} and a token that has acl:read.");
+            let _ = writeln!(
+                text,
+                "To see the rule, repeat the command with -id={accessor} and a token that has acl:read."
+            );
         }
     }
     text

@@ -21,7 +21,7 @@ pub(super) enum GiveUp {
     /// This long after the start of the exchange. The response may arrive earlier.
     After(Duration),
     /// Before the last byte of the request.
-    Midway(Cut),
+    Midway(Box<Cut>),
 }
 
 pub(super) struct Cut {
@@ -45,7 +45,7 @@ impl GiveUp {
             return Some(Self::After(patience));
         }
         let linger = random.pick(&[Duration::ZERO, patience]);
-        Some(Self::Midway(Cut { random, linger }))
+        Some(Self::Midway(Box::new(Cut { random, linger })))
     }
 }
 

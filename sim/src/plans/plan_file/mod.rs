@@ -401,7 +401,7 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
             if let faults::Entry::Fault { fault, .. } = &mut entry {
                 fault.required_as = is_required.then(|| node.path.clone());
             }
-            entries.push((node.path.clone(), entry));
+            entries.push((node.path, entry));
         }
     }
     // The JSON path, datacenter, start time and end time of each fault.

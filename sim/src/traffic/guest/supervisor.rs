@@ -351,7 +351,7 @@ impl Supervisor {
         if member.late_errors == FATAL_ERRORS {
             let name = &member.program.name;
             let text = format!(
-                "{name} failed {FATAL_ERRORS} times in a row after the faults had ended, the last time with: {error}. \
+                "{name} failed {FATAL_ERRORS} times after the faults had ended, the last time with: {error}. \
                  Fix the guest, or call `sim.may_keep_failing({name:?})`"
             );
             let violation = self.explain(Violation::new("guest/keeps-failing", text), Some(guest), None);

@@ -29,8 +29,8 @@ mod templates;
 mod translate;
 mod words;
 
-pub use authority::{Authority, Basis, Enforced};
 pub(crate) use authority::Holder;
+pub use authority::{Authority, Basis, Enforced};
 pub(crate) use commands::{JOB_SESSION_TTL, command_of_job_key, command_of_key, rollout_lock, service_of_rollout_lock};
 pub use commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, NAMED_SESSION_PREFIX};
 pub(crate) use key_range::{KeyRange, Readable};
