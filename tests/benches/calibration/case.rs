@@ -33,6 +33,8 @@ pub(crate) enum Fault {
     Crash,
     /// The machine falls silent, and its agent and application die.
     PowerCut,
+    /// The machines keep running, but reach only each other.
+    Partition,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +48,7 @@ pub(crate) enum Target {
     LeadersZone,
 }
 
-pub(crate) const CASES: [Case; 5] = [
+pub(crate) const CASES: [Case; 6] = [
     Case { name: "leader-crash", fault: Fault::Crash, target: Target::Leader, zone_rtt: None },
     Case { name: "leader-power-cut", fault: Fault::PowerCut, target: Target::Leader, zone_rtt: None },
     Case { name: "follower-power-cut", fault: Fault::PowerCut, target: Target::Follower, zone_rtt: None },
@@ -56,6 +58,12 @@ pub(crate) const CASES: [Case; 5] = [
         fault: Fault::PowerCut,
         target: Target::LeadersZone,
         zone_rtt: Some(Duration::from_millis(80)),
+    },
+    Case {
+        name: "zone-partition",
+        fault: Fault::Partition,
+        target: Target::LeadersZone,
+        zone_rtt: Some(Duration::from_millis(200)),
     },
 ];
 
@@ -82,6 +90,7 @@ impl Case {
         let key = match self.fault {
             Fault::Crash => "crash",
             Fault::PowerCut => "power_cut",
+            Fault::Partition => "isolate",
         };
         let target = match self.target {
             Target::Leader => json!("leader"),

@@ -121,13 +121,15 @@ pub(crate) fn run(installation: &Installation, case: &Case, trial: usize) -> Vec
         thread::sleep(WARM_UP);
 
         let victims = case.victims(leader(network), trial);
-        if case.fault == Fault::PowerCut {
-            // The kernel must not send resets for the processes that die next.
+        if case.fault != Fault::Crash {
+            // After a power cut, no reset may escape for the processes that die next.
             network.cut_off(&victims);
         }
         for &agent in &victims {
             log.record(Event::Presence { agent, is_away: true });
-            agents[agent].signal(Signal::KILL);
+            if case.fault != Fault::Partition {
+                agents[agent].signal(Signal::KILL);
+            }
             if case.fault == Fault::PowerCut {
                 powers[agent] = None;
                 log.record(Event::ApplicationKilled { agent });
@@ -137,8 +139,10 @@ pub(crate) fn run(installation: &Installation, case: &Case, trial: usize) -> Vec
 
         network.cut_off(&[]);
         for agent in victims {
-            network.enter(agent);
-            agents[agent] = installation.start(agent, directory.path());
+            if case.fault != Fault::Partition {
+                network.enter(agent);
+                agents[agent] = installation.start(agent, directory.path());
+            }
             log.record(Event::Presence { agent, is_away: false });
             if case.fault == Fault::PowerCut {
                 powers[agent] = start_application(agent);
