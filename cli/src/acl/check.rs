@@ -58,7 +58,11 @@ pub(super) fn run(args: Args) -> ExitCode {
 
 /// Prints the decision, and returns whether the permission is allowed.
 fn check(Args { client, format, id, permission, name }: Args) -> Result<bool, CommandError> {
-    let name = name.unwrap_or_default();
+    let mut name = name.unwrap_or_default();
+    // The other commands and the API ignore the leading slashes of a key.
+    if permission.starts_with("key:") || permission.starts_with("key_prefix:") {
+        name = name.trim_start_matches('/').to_owned();
+    }
     let wanted = Rule::parse_permission(&permission, name.clone())
         .map_err(|why| CommandError(format!("Invalid permission {permission:?}: {why}")))?;
     let api = Api::with_options(client, &format, Kind::Token)?;
@@ -94,7 +98,7 @@ fn screen(decision: &AccessDecision, permission: &str, wanted: &Rule) -> String 
     }
     if decision.basis == "hidden" {
         if !decision.allowed {
-            let _ = writeln!(text, "The token lacks: {}", one_line(&wanted.to_string()));
+            let _ = writeln!(text, "Unless a rule denies it, the token lacks: {}", one_line(&wanted.to_string()));
         }
         if let Some(accessor) = decision.accessor_id.get(..8) {
             let _ = writeln!(

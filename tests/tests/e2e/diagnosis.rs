@@ -185,6 +185,7 @@ fn decision_names_its_rule_and_agrees_with_requests(agent: &Agent) {
         expect(agent, ROOT, &other(&format!("key:write {key}")), is_denied.into(), &[reason]);
         expect(agent, secret, &format!("acl check key:write {key}"), is_denied.into(), &["needs acl:read", "-id="]);
     }
+    expect(agent, secret, "acl check key:write /app/color", 0, &["ALLOWED"]);
     expect(agent, ROOT, &other("service:write Shop"), 0, &["ALLOWED", "from service identity shop."]);
     expect(agent, ROOT, &other("acl:read"), 1, &["DENIED", "the default policy never allows it"]);
     expect(agent, "", "acl check operator:read", 1, &["Anonymous Token", r#"lacks: operator = "read""#]);

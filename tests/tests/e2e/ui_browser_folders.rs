@@ -4,7 +4,7 @@ use lictor_tests::browser::{Browser, Tab};
 use lictor_tests::{Agent, run_cases, until};
 use serde_json::{Value, json};
 
-use crate::ui::{GUARDED, ROOT, write};
+use crate::ui::{GUARDED, ROOT, register, write};
 use crate::ui_actions::{post, url};
 
 struct Stage {
@@ -62,6 +62,7 @@ fn folder_tools_say_what_they_do() {
             malformed_policy_is_the_users_mistake,
             list_shows_the_description_of_a_role,
             spaces_in_a_name_are_kept,
+            service_says_that_the_token_may_hide_instances,
         ]
     );
 }
@@ -186,4 +187,15 @@ fn spaces_in_a_name_are_kept(stage: &Stage) {
         tab.evaluate("[...document.querySelectorAll('td.key a')].map((a) => a.innerText)"),
         json!(["a  b", "a b"])
     );
+}
+
+fn service_says_that_the_token_may_hide_instances(stage: &Stage) {
+    register(&stage.agent, "web", "c1", "critical", "");
+    register(&stage.agent, "web", "c2", "passing", "");
+    let secret = stage.token("one-node", r#"service "web" { policy = "read" } node "c1" { policy = "read" }"#);
+    stage.open_as(&secret, "services/web").wait_for_text("#partial", "only the instances that it can read");
+
+    let tab = stage.open_as(ROOT, "services/web");
+    tab.wait_for_text("p.lead", "1 of 2");
+    assert_eq!(tab.evaluate("document.querySelector('#partial')"), Value::Null);
 }

@@ -139,8 +139,8 @@ pub(super) fn address(service: &Service, node: &Node) -> String {
 }
 
 async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure> {
-    let (instances, queries, onsets) =
-        tokio::join!(reader.instances(service), reader.prepared_queries(), Onsets::read(reader));
+    let (instances, queries, onsets, notice) =
+        tokio::join!(reader.instances(service), reader.prepared_queries(), Onsets::read(reader), partial_view(reader));
     let (mut instances, mut queries) = (instances?, queries.unwrap_or_default());
     if instances.is_empty() {
         return Ok(Content::missing("service"));
@@ -164,6 +164,7 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
             (number(Summary::new(&instances).available)) " of " (count(instances.len(), "instance")) " available · "
             code { (name(service)) ".service." (datacenter) (domain) }
         }
+        (notice)
         (shared_tags(&shared.iter().copied().collect::<Vec<_>>()))
         (heading("Instances", instances.len()))
         @if instances.len() > 1 || is_filtered { (controls) }
@@ -182,6 +183,13 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
         }
     };
     Ok(Content::new(service, &body))
+}
+
+/// Renders a notice if the token's rules can hide instances, because a service's state then covers only a part of them.
+async fn partial_view(reader: &Reader<'_>) -> Html {
+    let is_partial =
+        reader.visitor.ui.has_access_control && reader.activity(0, false).await.is_ok_and(|it| !it.sees_all_health);
+    html! { @if is_partial { p.hint #partial { "Your token cannot read all nodes and services. This state covers only the instances that it can read." } } }
 }
 
 fn tags_of(instance: &Instance) -> impl Iterator<Item = &str> {

@@ -14,12 +14,15 @@ pub(super) fn sentences(answer: &Answer<'_>, max_outage: Option<Duration>) -> Ve
     let survivors: Vec<&Row<'_>> = answer.rows.iter().filter(|row| row.fate() == Fate::Survives).collect();
     if !survivors.is_empty() {
         let condition = if survivors.len() < answer.rows.len() { "where it survives, " } else { "" };
-        sentences.extend(outages(answer, &survivors).map(|text| format!("{condition}{text}")));
-        sentences.extend(latencies(answer, &survivors));
-        sentences.extend(slowest_write(&survivors));
-        sentences.extend(wait(answer, &survivors, Figure::Takeover));
-        sentences.extend(wait(answer, &survivors, Figure::Removal));
-        sentences.push(lost_locks(answer, &survivors));
+        let costs = [
+            outages(answer, &survivors),
+            latencies(answer, &survivors),
+            slowest_write(&survivors),
+            wait(answer, &survivors, Figure::Takeover),
+            wait(answer, &survivors, Figure::Removal),
+            Some(lost_locks(answer, &survivors)),
+        ];
+        sentences.extend(costs.into_iter().flatten().map(|text| format!("{condition}{text}")));
     }
     sentences.extend(max_outage.and_then(|bound| judge_bound(answer, bound)));
     sentences.iter().map(|text| format!("{}{}.", text[..1].to_uppercase(), &text[1..])).collect()
@@ -89,7 +92,7 @@ fn fates_of_variant(rows: &[Row<'_>]) -> Vec<String> {
             }
             Fate::LosesToPartition => texts.push(format!(
                 "{victim}{share} keeps the quorum when it is cut off: no other machine can write until it is back, \
-                 and the figures are its own"
+                 and its row shows only what it experiences itself"
             )),
             Fate::Unknown => texts.push(match &row.flaw {
                 Some(flaw) => format!("there is no answer for the loss of {victim}: seed {} {}", flaw.seed, flaw.why),
