@@ -22,6 +22,10 @@ const FIGURES: [Figure; 5] = [
     ("lost locks", |figures| Some(figures.lost_locks as f64), 0.0),
 ];
 
+/// The seconds between two writes of one of three machines. A write that waits at a restarted agent counts as an outage
+/// until another machine writes.
+const RESOLUTION: f64 = 0.15;
+
 /// Returns the length of a complete period. That of an incomplete one depends on when each simulator ends its run.
 fn seconds(period: Option<Period>) -> Option<f64> {
     period.filter(|period| period.is_complete).map(|period| period.length.as_secs_f64())
@@ -90,7 +94,7 @@ fn crash() {
 #[test]
 fn power_cut_of_a_follower_costs_its_lock_but_no_outage() {
     let runs = compare(3, json!({ "power_cut": "follower" }));
-    assert_outages(&runs, 0.0..0.1);
+    assert_outages(&runs, 0.0..RESOLUTION);
     assert!(runs.iter().all(|run| run.lost_locks == 1 && run.lost_locks_of_survivors == 0), "{runs:#?}");
 }
 
@@ -123,7 +127,7 @@ fn weather() {
 
 #[test]
 fn full_disk() {
-    assert_outages(&compare(3, json!({ "full_disk": "follower" })), 0.0..0.1);
+    assert_outages(&compare(3, json!({ "full_disk": "follower" })), 0.0..RESOLUTION);
 }
 
 #[test]

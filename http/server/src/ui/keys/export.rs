@@ -79,7 +79,7 @@ pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key) -> HttpRes
         let suffix = if coverage == Coverage::Partial { "-partial" } else { "" };
         let disposition = format!("attachment; filename={}{suffix}.json", file_stem(prefix));
         let disposition =
-            HeaderValue::try_from(disposition).expect("the file name has only letters, digits and dashes");
+            HeaderValue::from_bytes(disposition.as_bytes()).expect("the file name has only letters, digits and dashes");
         file.headers_mut().insert(CONTENT_DISPOSITION, disposition);
         file.headers_mut().insert(COVERAGE, HeaderValue::from_static(coverage.name()));
     }
