@@ -1,5 +1,6 @@
 //! Tests with a client agent of 0.6.0, whose protocol version is below the oldest one that the current build accepts.
 
+use std::fs;
 use std::path::Path;
 
 use lictor_tests::agent::{Process, Signal, server_options};
@@ -109,6 +110,12 @@ fn upgraded_server_is_not_ready_while_an_old_client_agent_depends_on_the_other_s
     wait_for_members(&first, &[CLIENT]);
     wait_for_healthy_instances(&first, 1);
     wait_until_ready(&agent);
+    // Until gossip answers, a restarted server knows only the members that it has saved, half a second after they joined.
+    until("the first server has saved the other members", || {
+        let saved = fs::read(directory.path().join("s0/agent/members")).ok()?;
+        let saved = String::from_utf8_lossy(&saved);
+        [CLIENT, "s1", "s2"].into_iter().all(|name| saved.contains(name)).then_some(())
+    });
 
     let first = upgrade(first, &options[0]);
     let is_held_back = || {
