@@ -12,7 +12,7 @@ import sys
 import tempfile
 from collections.abc import Sequence
 
-from .load import VALUE, Figures, puts
+from .load import SERIAL_DIGITS, VALUE, Figures, puts, serial
 from .programs import Program
 
 WRITTEN_KEY, READ_KEY = "bench/0", "bench/one"
@@ -48,12 +48,31 @@ def h2load(url: str, flags: Sequence[str], body: bytes | None, seconds: int) -> 
     return Figures(float(summary[1])), int(summary[2]), int(summary[3])
 
 
+def credentials(server: Program) -> list[str]:
+    """Returns the options with which wrk, h2load and nghttp send the program's headers."""
+    return [word for name, value in server.headers.items() for word in ("-H", f"{name}: {value}")]
+
+
 def http_put(server: Program, connections: int, seconds: int) -> Figures:
-    return puts(f"{server.url}/v1/kv/{WRITTEN_KEY.removesuffix('0')}", connections, seconds, keys=1)
+    """Measures PUT. wrk verifies each status, and the key must have a value of this run afterwards."""
+    first = serial()
+    figures = puts(f"{server.url}/v1/kv/{WRITTEN_KEY.removesuffix('0')}", connections, seconds, keys=1, flags=credentials(server))
+    value = server.ask("GET", f"/v1/kv/{WRITTEN_KEY}?raw") or b""
+    if len(value) != len(VALUE) or not value[-SERIAL_DIGITS:].isdigit() or int(value[-SERIAL_DIGITS:]) <= first:
+        sys.exit(f"Lictor has stored the wrong value: {value!r}")
+    return figures
 
 
 def http_get(server: Program, query: str, connections: int, seconds: int) -> Figures:
-    return h2load(f"{server.url}/v1/kv/{READ_KEY}{query}", ["--h1", f"-c{connections}"], None, seconds)[0]
+    """Measures GET. Each response must be as long as a sample that contains the value."""
+    path = f"/v1/kv/{READ_KEY}{query}"
+    sample = server.ask("GET", path) or b""
+    if encoded(VALUE).encode() not in sample:
+        sys.exit(f"Lictor's response to a GET lacks the value: {sample!r}")
+    figures, responses, size = h2load(server.url + path, ["--h1", f"-c{connections}", *credentials(server)], None, seconds)
+    if size < responses * len(sample):
+        sys.exit(f"Lictor answered {responses} GETs with {size} bytes, but a successful response has {len(sample)} bytes")
+    return figures
 
 
 def encoded(text: str) -> str:
@@ -81,7 +100,7 @@ def grpc_put(server: Program, connections: int, streams: int, seconds: int) -> F
     """Measures Put. A gRPC error has HTTP status 200, so the revision must also advance once per response."""
     before = written_revision(server)
     body = frame(field(1, WRITTEN_KEY) + field(2, VALUE))
-    flags = [f"-c{connections}", f"-m{streams}", *GRPC_HEADERS]
+    flags = [f"-c{connections}", f"-m{streams}", *GRPC_HEADERS, *credentials(server)]
     figures, responses, _ = h2load(f"{server.url}/etcdserverpb.KV/Put", flags, body, seconds)
     if (advanced := written_revision(server) - before) < responses:
         sys.exit(f"etcd answered {responses} Puts, but its revision advanced by only {advanced}")
@@ -93,10 +112,10 @@ def grpc_range(server: Program, is_stale: bool, connections: int, streams: int, 
     url = f"{server.url}/etcdserverpb.KV/Range"
     # Field 7 is `serializable`. Without it, a Range is linearizable.
     body = frame(field(1, READ_KEY) + (bytes([7 << 3, 1]) if is_stale else b""))
-    sample = execute(["nghttp", *GRPC_HEADERS, url], body)
+    sample = execute(["nghttp", *GRPC_HEADERS, *credentials(server), url], body)
     if VALUE.encode() not in sample:
         sys.exit(f"etcd's response to a Range lacks the value: {sample!r}")
-    figures, responses, size = h2load(url, [f"-c{connections}", f"-m{streams}", *GRPC_HEADERS], body, seconds)
+    figures, responses, size = h2load(url, [f"-c{connections}", f"-m{streams}", *GRPC_HEADERS, *credentials(server)], body, seconds)
     if size < responses * len(sample):
         sys.exit(f"etcd answered {responses} Ranges with {size} bytes, but a successful response has {len(sample)} bytes")
     return figures

@@ -19,7 +19,8 @@ SERIAL_DIGITS = 16
 PUTS = """
 local heads, count, serial, n = {}, %(keys)d, %(serial)d, 0
 init = function()
-  local headers = { ["Content-Type"] = "application/x-www-form-urlencoded" }
+  local headers = wrk.headers
+  headers["Content-Type"] = "application/x-www-form-urlencoded"
   for key = 0, count - 1 do heads[key] = wrk.format("PUT", wrk.path .. key, headers, "%(body)s"):sub(1, -1 - %(digits)d) end
 end
 request = function()
@@ -59,21 +60,23 @@ def new_value() -> bytes:
     return f"{VALUE[:-SERIAL_DIGITS]}{serial()}".encode()
 
 
-def puts(prefix, connections, seconds, body=VALUE, before=(), keys=10_000):
+def puts(prefix, connections, seconds, body=VALUE, before=(), keys=10_000, flags=()):
     """Writes a new value to the keys whose URLs begin with a prefix, one after the other."""
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
         script.write(PUTS % {"keys": keys, "serial": serial(), "body": body, "digits": SERIAL_DIGITS})
         script.flush()
-        return wrk(prefix, connections, seconds, "-s", script.name, before=before)
+        return wrk(prefix, connections, seconds, "-s", script.name, *flags, before=before)
 
 
 def put_all(program, count, request, connections=64):
     """Sends so many PUTs, of the path and the body that `request` gives for each number. Returns the seconds that it took."""
 
+    headers = "".join(f"{name}: {value}\r\n" for name, value in program.headers.items())
+
     def encode(number):
         path, body = request(number)
         body = json.dumps(body) if isinstance(body, dict) else body
-        return f"PUT {path} HTTP/1.1\r\nHost: {program.address}\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+        return f"PUT {path} HTTP/1.1\r\nHost: {program.address}\r\n{headers}Content-Length: {len(body)}\r\n\r\n{body}"
 
     def send(first):
         numbers = iter(range(first, count, connections))

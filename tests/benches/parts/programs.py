@@ -43,6 +43,8 @@ class Program:
     def __init__(self, command, address, port, log):
         self.command, self.address, self.port, self.log = [str(word) for word in command], address, port, log
         self.url = f"http://{address}:{port}"
+        # The credentials for every request.
+        self.headers = {}
         self.start()
 
     def start(self):
@@ -69,7 +71,7 @@ class Program:
     def ask(self, method, path, body=None, headers=None):
         """Returns the body of the answer; None unless it tells of success."""
         with contextlib.closing(self.connect()) as connection:
-            connection.request(method, path, json.dumps(body) if isinstance(body, dict) else body, headers or {})
+            connection.request(method, path, json.dumps(body) if isinstance(body, dict) else body, self.headers | (headers or {}))
             answer = connection.getresponse()
             return answer.read() if answer.status < 300 else None
 
@@ -84,6 +86,17 @@ class Program:
         """Returns the seconds for which its threads have run."""
         fields = pathlib.Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def etcd_leader_first(servers):
+    """Waits until the servers of etcd answer through the API v3, and returns them with the leader first."""
+
+    def is_follower(server):
+        until("etcd serves linearizable reads", lambda: server.ask("POST", "/v3/kv/range", {"key": "AA=="}))
+        status = json.loads(server.ask("POST", "/v3/maintenance/status", {}))
+        return status["leader"] != status["header"]["member_id"]
+
+    return sorted(servers, key=is_follower)
 
 
 class Site(contextlib.ExitStack):
@@ -131,13 +144,7 @@ class Site(contextlib.ExitStack):
             flags += [f"--name={address}", f"--data-dir={self.folder / address}", f"--initial-cluster={cluster}", *(["--enable-v2"] if v2 else [])]
             servers.append(self.start(["etcd", *flags], address, 2379))
         if not v2:
-
-            def is_follower(server):
-                until("etcd serves linearizable reads", lambda: server.ask("POST", "/v3/kv/range", {"key": "AA=="}))
-                status = json.loads(server.ask("POST", "/v3/maintenance/status", {}))
-                return status["leader"] != status["header"]["member_id"]
-
-            return sorted(servers, key=is_follower)
+            return etcd_leader_first(servers)
         for server in servers:
             until("etcd takes writes", lambda server=server: server.ask("PUT", f"/v2/keys/bench/one?value={'v' * 64}"))
         return sorted(servers, key=lambda server: server.get("/v2/stats/self")["state"] != "StateLeader")
