@@ -25,7 +25,7 @@ IN_FLIGHT = 64
 PREFIX = "bench/"
 LEADER, FOLLOWER, CLIENT_AGENT = "leader", "follower", "client agent"
 # The agents that receive each kind of request, by the number of servers.
-ROWS = {
+ROWS: dict[int, dict[str, tuple[str, ...]]] = {
     1: {"PUT": (LEADER, CLIENT_AGENT), "GET": (LEADER, CLIENT_AGENT)},
     3: {"PUT": (LEADER, FOLLOWER, CLIENT_AGENT), "GET": (LEADER, FOLLOWER, CLIENT_AGENT), "GET, consistent": (LEADER,)},
 }
