@@ -1,7 +1,8 @@
 """Processor time per request, small and large, at one server and through a client agent with TLS and ACLs.
 
 Each figure is the time of all agents, as the median over the rounds. With several builds, each ratio divides a build's
-time by that of the first. The profile-guided build trains with this part.
+time by that of the first. A dash marks a build that lacks the endpoint. The profile-guided build trains with
+this part.
 """
 
 import argparse
@@ -24,12 +25,12 @@ from . import load, report
 from .discovery import APP, ROOT, secure_settings
 from .programs import Program, Site, need, until
 
-KEYS, INSTANCES, WATCHERS = 10_000, 2_000, 50
+KEYS, INSTANCES, LOCKS, WATCHERS = 10_000, 2_000, 2_000, 50
 HTTPS_PORT = 8501
 GOSSIP_KEY = base64.b64encode(b"benchmark gossip").decode()
 SERIAL = b"#" * load.SERIAL_DIGITS
 LARGE_VALUE = bytes(range(256)) * 1024
-RULES = " ".join(f'{kind}_prefix "" {{ policy = "write" }}' for kind in ("key", "node", "service", "session"))
+RULES = " ".join(f'{kind}_prefix "" {{ policy = "write" }}' for kind in ("key", "node", "service", "session", "agent"))
 
 # wrk builds the requests once. It replaces `@` in the path and in a JSON body with a number, and each SERIAL with the
 # serial number of the request.
@@ -89,6 +90,12 @@ class Subject:
         self.must("PUT", "kv/large", LARGE_VALUE)
         self.must("PUT", "agent/check/register", {"Name": "beat", "TTL": "24h", "Status": "passing"})
         self.session = json.loads(self.must("PUT", "session/create", {"TTL": "24h"}))["ID"]
+        load.put_all(self.entry, LOCKS, lambda number: (f"/v1/kv/held/{number}?acquire={self.session}", load.VALUE))
+
+    def has_endpoint(self, path: str) -> bool:
+        with contextlib.closing(self.entry.connect()) as link:
+            link.request("GET", f"/v1/{path}")
+            return bool(link.getresponse().status != 404)
 
     def processor_time(self) -> float:
         # These are the IDs of the processes' CPU clocks, which are far more precise than /proc.
@@ -181,6 +188,15 @@ def change_node(subject: Subject, number: int) -> None:
     subject.must("PUT", "catalog/register", {"Node": "n0", "Address": f"10.0.1.{number % 200}", "Check": check})
 
 
+def write_and_delete(subject: Subject, seconds: int) -> float:
+    """Writes and deletes a prefix that has history. Other cases run without history, which is the default."""
+    writes = json.dumps([{"KV": {"Verb": "set", "Key": f"kept/{number}", "Value": "dmFsdWU="}} for number in range(64)])
+    subject.must("PUT", "history/prefix/kept/")
+    count = repeat(lambda: (subject.must("PUT", "txn", writes), subject.must("DELETE", "kv/kept/?recurse")), seconds)
+    subject.must("DELETE", "history/prefix/kept/")
+    return count
+
+
 def save(subject: Subject, seconds: int) -> float:
     return repeat(lambda: subject.must("GET", "snapshot"), seconds)
 
@@ -205,6 +221,7 @@ FILTER = urllib.parse.quote('Service.Meta.env == prod and Service.ID matches "^m
 SMALL: dict[str, Case] = {
     "PUT, 1 connection": requests("PUT", "kv/small/@", 1, VALUE, KEYS),
     "PUT": requests("PUT", "kv/small/@", 64, VALUE, KEYS),
+    "PUT of the current value": requests("PUT", "kv/same", 64, load.VALUE.encode()),
     "GET, 1 connection": requests("GET", "kv/small/@", 1, variants=KEYS),
     "GET": requests("GET", "kv/small/@", 64, variants=KEYS),
     "GET, consistent": requests("GET", "kv/small/@?consistent", 64, variants=KEYS),
@@ -214,6 +231,7 @@ SMALL: dict[str, Case] = {
     "session renewal": requests("PUT", "session/renew/SESSION", 64),
     "TTL check": requests("PUT", "agent/check/pass/beat", 16),
     "catalog registration": requests("PUT", "catalog/register", 16, REGISTRATION, 500),
+    "access check": requests("GET", "acl/check?permission=key:write&name=small/@", 16, variants=KEYS),
     "DNS, A": lookups("few.service.consul", 1),
     "DNS, SRV": lookups("few.service.consul", 33),
 }
@@ -233,8 +251,20 @@ LARGE: dict[str, Case] = {
     f"catalog of {INSTANCES:,} instances": after(change_node, "catalog/service/many"),
     "all checks": after(change_node, "health/state/any"),
     "all nodes": after(change_node, "catalog/nodes"),
+    "64 writes and a deletion with history": write_and_delete,
+    f"{LOCKS:,} locks": after(change_key, "operator/locks?prefix=held/"),
+    "activity": after(change_node, "operator/activity"),
+    "TLS handshakes": requests("GET", "agent/tls", 1),
     "snapshot": save,
     "snapshot and restore": save_and_restore,
+}
+NEED_TLS_OR_ACLS = ("GET over HTTPS", "access check", "TLS handshakes")
+# The cases whose endpoints 0.7.0 lacks.
+NEW_ENDPOINTS = {
+    "access check": "acl/check",
+    f"{LOCKS:,} locks": "operator/locks",
+    "activity": "operator/activity",
+    "TLS handshakes": "agent/tls",
 }
 
 
@@ -270,6 +300,18 @@ def microseconds(case: Case, subject: Subject, seconds: int) -> float:
     return (subject.processor_time() - before) / count * 1e6
 
 
+def median_times(name: str, case: Case, subjects: list[Subject], options: argparse.Namespace) -> dict[int, float]:
+    """Returns the microseconds per request of each build that has the case's endpoint, by the build's position."""
+    measures = {
+        at: functools.partial(microseconds, case, subject, options.seconds)
+        for at, subject in enumerate(subjects)
+        if name not in NEW_ENDPOINTS or subject.has_endpoint(NEW_ENDPOINTS[name])
+    }
+    if not measures:
+        return {}
+    return {at: statistics.median(taken) for at, taken in report.in_turns(options.rounds, measures).items()}
+
+
 def run(options: argparse.Namespace) -> None:
     need("wrk")
     others = range(1, len(options.lictor))
@@ -278,7 +320,7 @@ def run(options: argparse.Namespace) -> None:
     for path, start in PATHS.items():
         cases = {name: case for name, case in (SMALL | LARGE).items() if re.search(options.only, f"{path} | {name}")}
         if start is not secure_client_agent:
-            cases.pop("GET over HTTPS", None)
+            cases = {name: case for name, case in cases.items() if name not in NEED_TLS_OR_ACLS}
         if not cases:
             continue
 
@@ -287,14 +329,14 @@ def run(options: argparse.Namespace) -> None:
             for subject in subjects:
                 subject.populate()
             for name, case in cases.items():
-                measures = {at: functools.partial(microseconds, case, it, options.seconds) for at, it in enumerate(subjects)}
-                times = [statistics.median(taken) for taken in report.in_turns(options.rounds, measures).values()]
-                cells = [f"{report.number(median)} µs" for median in times]
-                ratios = [report.quotient(median, times[0]) for median in times]
-                report.row(path, name, cells[0], *(cell for at in others for cell in (cells[at], f"{ratios[at]:.2f}")))
-                for at in others if name in SMALL else ():
+                times = median_times(name, case, subjects, options)
+                ratios = {at: report.quotient(times[at], times[0]) for at in others if 0 in times and at in times}
+                cells = [f"{report.number(times[at])} µs" if at in times else "–" for at in range(len(subjects))]
+                compared = (cell for at in others for cell in (cells[at], f"{ratios[at]:.2f}" if at in ratios else "–"))
+                report.row(path, name, cells[0], *compared)
+                for at in ratios if name in SMALL else ():
                     small_ratios[at].append(ratios[at])
 
-    for at, ratios in small_ratios.items():
-        if ratios:
-            print(f"\nGeometric mean of build {at + 1}'s ratios for small requests: {statistics.geometric_mean(ratios):.2f}")
+    for at, taken in small_ratios.items():
+        if taken:
+            print(f"\nGeometric mean of build {at + 1}'s ratios for small requests: {statistics.geometric_mean(taken):.2f}")
