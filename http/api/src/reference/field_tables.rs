@@ -2,8 +2,29 @@
 
 use super::source::{Field, Source};
 
-/// The start of a comment such as `<!-- Generated: Weights Check -->`, which selects the table below it.
+/// The start of a comment such as `<!-- Generated: Weights Check -->`, which selects the tables below it. With
+/// `outline` before the names, one table lists the objects' fields without their meanings.
 const MARK: &str = "<!-- Generated: ";
+
+/// The parameters that the page lists only with their routes, whose descriptions explain them.
+const EXPLAINED_BY_ROUTES: &[&str] = &[
+    "`hash`",
+    "`delete`",
+    "`from`",
+    "`key`",
+    "`prefix` in changes",
+    "`service` in changes",
+    "`prefix` in operator/",
+    "`prefix` in operator/locks",
+    "`name` in acl/check",
+    "`accessor` in acl/check",
+    "`node` in agent/",
+    "`expanded`",
+    "`format` in agent/health/",
+    "`format` in agent/metrics",
+    "`enable`",
+    "`id`",
+];
 
 /// Returns `page` with a current table below each mark.
 pub(super) fn regenerate(source: &Source, page: &str) -> String {
@@ -30,18 +51,34 @@ fn table(source: &Source, subject: &str) -> String {
             let rows = common.statuses.iter().map(|(status, about)| vec![status.to_string(), about.clone()]);
             markdown(&["status", "usual meaning"], rows)
         }
-        "parameters" => listed("parameter", &common.parameters),
+        "parameters" => {
+            let rows = common.parameters.iter().map(|field| cells(field, false));
+            let rows = rows.filter(|cells| !EXPLAINED_BY_ROUTES.contains(&cells[0].as_str()));
+            markdown(&["parameter", "type", "meaning"], rows)
+        }
         "request headers" => listed("request header", &common.request_headers),
         "response headers" => listed("response header", &common.response_headers),
         name if !name.contains(' ') => markdown(&["field", "type", "meaning"], object_rows(source, name)),
+        _ if let Some(names) = subject.strip_prefix("outline ") => {
+            let rows = names.split(' ').map(|name| vec![name.to_owned(), outline(source, name)]);
+            markdown(&["object", "fields"], rows)
+        }
         names => {
-            let rows = names.split(' ').flat_map(|name| {
-                let rows = object_rows(source, name).into_iter().enumerate();
-                rows.map(move |(at, row)| [vec![if at == 0 { name.to_owned() } else { String::new() }], row].concat())
-            });
-            markdown(&["object", "field", "type", "meaning"], rows)
+            let tables = names.split(' ').map(|name| markdown(&[name, "type", "meaning"], object_rows(source, name)));
+            tables.collect::<Vec<_>>().join("\n")
         }
     }
+}
+
+/// Returns the names of an object's fields, each with its type unless that is a string.
+fn outline(source: &Source, name: &str) -> String {
+    let object = source.object(name);
+    let inherited = object.extends.iter().map(|base| format!("The fields of {base}"));
+    let own = object.fields.iter().map(|field| match &cells(field, !field.is_optional)[..] {
+        [name, kind, ..] if kind != "string" => format!("{name} ({kind})"),
+        cells => cells[0].clone(),
+    });
+    inherited.chain(own).collect::<Vec<_>>().join(", ")
 }
 
 fn object_rows(source: &Source, name: &str) -> Vec<Vec<String>> {
