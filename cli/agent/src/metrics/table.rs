@@ -61,22 +61,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.server.isLeader", "", |r| maybe(r.agent.raft.map(|_| r.agent.health.is_some())),
             "1 on the leader, 0 on other servers."),
         row(Gauge, "lictor.raft.has_leader", "", |r| maybe(r.agent.raft.map(|raft| raft.leader.is_some())),
-            "1 if this server knows the current leader, otherwise 0."),
-        row(Gauge, "consul.autopilot.healthy", "", |r| maybe(r.agent.health.as_ref().map(|health| health.healthy)),
-            "1 if autopilot considers all servers healthy, otherwise 0. Reported only by the leader."),
-        row(Gauge, "consul.autopilot.failure_tolerance", "", |r| maybe(r.agent.health.as_ref().map(|health| health.failure_tolerance)),
-            "Number of additional voters that can fail while the cluster still accepts writes. Reported only by the \
-             leader."),
-        row(Gauge, "lictor.raft.follower.healthy", "follower id", |r| followers(r, |follower, _| follower.healthy),
-            "1 if autopilot considers the follower healthy, otherwise 0. The labels are the follower's name and ID. \
-             Reported only by the leader."),
-        row(Gauge, "lictor.raft.follower.lag_entries", "follower id", |r| followers(r, |follower, last| last.saturating_sub(follower.last_index.0)),
-            "Number of entries in the leader's log that the follower has not yet written to disk. Reported only by the \
-             leader."),
-        row(Gauge, "lictor.raft.follower.last_contact_seconds", "follower id", |r| followers(r, |follower, _| follower.last_contact.as_secs_f64()),
-            "Time since the follower last responded. Reported only by the leader."),
-        row(Summary, "consul.raft.leader.lastContact", "", |r| of_server(r, r.agent.contacts.clone()),
-            "Time since each follower last responded to this leader, sampled once a second."),
+            "1 if this server knows the current leader."),
         row(Counter, "consul.raft.state.candidate", "", |r| of_server(r, r.agent.totals.campaigns),
             "Number of elections that this server has started."),
         row(Counter, "consul.raft.state.leader", "", |r| of_server(r, r.agent.totals.elections_won),
@@ -94,20 +79,33 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "lictor.cluster.lossy_paths", "", |r| of_server(r, r.findings.count(status::Kind::LargePackets)),
             "Number of servers that receive this server's small packets, but not its large ones."),
         row(Gauge, "lictor.cluster.wrong_clock", "", |r| one(r.findings.count(status::Kind::Clock)),
-            "1 while this agent's wall clock is more than a minute from the rest of the datacenter, otherwise 0."),
+            "1 while this agent's wall clock is more than a minute from the rest of the datacenter."),
+    ]),
+    ("Health of the servers (leader only)", &[
+        row(Gauge, "consul.autopilot.healthy", "", |r| maybe(r.agent.health.as_ref().map(|health| health.healthy)),
+            "1 if autopilot considers all servers healthy."),
+        row(Gauge, "consul.autopilot.failure_tolerance", "", |r| maybe(r.agent.health.as_ref().map(|health| health.failure_tolerance)),
+            "Number of additional voters that can fail while the cluster still accepts writes."),
+        row(Gauge, "lictor.raft.follower.healthy", "follower id", |r| followers(r, |follower, _| follower.healthy),
+            "1 if autopilot considers the follower healthy."),
+        row(Gauge, "lictor.raft.follower.lag_entries", "follower id", |r| followers(r, |follower, last| last.saturating_sub(follower.last_index.0)),
+            "Number of the leader's log entries that the follower has not written to disk."),
+        row(Gauge, "lictor.raft.follower.last_contact_seconds", "follower id", |r| followers(r, |follower, _| follower.last_contact.as_secs_f64()),
+            "Time since the follower last responded."),
+        row(Summary, "consul.raft.leader.lastContact", "", |r| of_server(r, r.agent.contacts.clone()),
+            "Time since each follower last responded, sampled once a second."),
     ]),
     ("Replication", &[
         row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),
-            "Number of log entries that this leader has sent to the follower whose ID is `peer_id`."),
+            "Number of log entries that this leader has sent to the follower."),
         row(Summary, "consul.raft.replication.appendEntries.rpc", "peer_id", |r| replication(r, |to| to.appends.clone()),
-            "Time from sending an append request to receiving the follower's reply. When several requests are in \
-             progress at once, only one of them is measured."),
+            "Round-trip time of an append request (sampled)."),
         row(Summary, "consul.raft.replication.heartbeat", "peer_id", |r| replication(r, |to| to.heartbeats.clone()),
-            "Time from sending a heartbeat to receiving the follower's reply."),
+            "Round-trip time of a heartbeat."),
         row(Summary, "consul.raft.rpc.appendEntries", "", |r| of_server(r, r.agent.activity.appends.clone()),
             "Time that this follower took to reply to an append request."),
         row(Summary, "consul.raft.rpc.appendEntries.storeLogs", "", |r| of_server(r, r.agent.activity.storing.clone()),
-            "Time that this follower took to write a batch of log entries and sync it to disk."),
+            "Time that this follower took to write and sync a batch of entries."),
         row(Summary, "consul.raft.rpc.appendEntries.processLogs", "", |r| of_server(r, r.agent.activity.applying.clone()),
             "Time that this follower took to apply a batch of entries."),
         row(Summary, "consul.raft.rpc.processHeartbeat", "", |r| of_server(r, r.agent.activity.heartbeats.clone()),
@@ -119,30 +117,27 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.raft.last_index", "", |r| maybe(r.agent.raft.map(|raft| raft.last.index.0)),
             "Index of the last log entry."),
         row(Gauge, "lictor.raft.commit_index", "", |r| maybe(r.agent.raft.map(|raft| raft.commit.0)),
-            "Index of the last log entry that this server knows to be committed."),
+            "Index of the last committed entry."),
         row(Gauge, "consul.raft.applied_index", "", |r| maybe(r.agent.raft.map(|raft| raft.applied.0)),
-            "Index of the last log entry that has been applied to the state store."),
+            "Index of the last applied entry."),
         row(Summary, "consul.raft.commitTime", "", |r| of_server(r, r.agent.commits.clone()),
-            "Time from proposing an entry to committing it, on the leader. When several entries are in progress at \
-             once, only one of them is measured."),
+            "Time that this leader took to commit an entry (sampled)."),
         row(Histogram, "lictor.raft.commit_duration_seconds", "", |r| of_server(r, r.agent.commits.clone()),
-            "Time from proposing an entry to committing it, on the leader."),
+            "Time that this leader took to commit an entry (sampled)."),
         row(Summary, "consul.raft.leader.dispatchLog", "", |r| of_server(r, r.agent.writes.clone()),
-            "Time to write a batch of log entries and sync it to disk. Despite the name, followers also report this \
-             metric. When several writes are in progress at once, only one of them is measured."),
+            "Time to write and sync a batch of log entries, also on followers (sampled)."),
         row(Histogram, "lictor.disk.write_duration_seconds", "", |r| of_server(r, r.agent.writes.clone()),
-            "Time to write a batch of log entries and sync it to disk."),
+            "Time to write and sync a batch of log entries (sampled)."),
         row(Counter, "lictor.raft.snapshots_total", "event", snapshots,
-            "Number of raft snapshots, by `event`: `taken` by this server, `sent` to a follower, or `installed` from \
-             a leader."),
+            "Number of raft snapshots that this server has `taken`, `sent` or `installed`."),
         row(Gauge, "lictor.raft.snapshot_failing", "", |r| of_server(r, r.findings.count(status::Kind::RaftSnapshot)),
-            "1 while the server's disk has no room for a raft snapshot, otherwise 0."),
+            "1 while the server's disk has no room for a raft snapshot."),
         row(Gauge, "lictor.disk.full", "", |r| of_server(r, r.agent.totals.is_disk_full || r.findings.is_failing(status::Kind::WritesRefused)),
-            "1 while the server refuses entries of its raft log for lack of disk space or inodes, otherwise 0."),
+            "1 while the server refuses log entries for lack of disk space or inodes."),
         row(Gauge, "lictor.disk.free_bytes", "", |r| maybe(r.disk.map(|disk| disk.free_bytes)),
-            "Free space on the file system that contains the data directory."),
+            "Free space on the data directory's file system."),
         row(Gauge, "lictor.disk.size_bytes", "", |r| maybe(r.disk.map(|disk| disk.size_bytes)),
-            "Total size of the file system that contains the data directory."),
+            "Size of the data directory's file system."),
         row(Gauge, "lictor.disk.free_inodes", "", |r| maybe(r.disk.filter(|disk| disk.inodes > 0).map(|disk| disk.free_inodes)),
             "Number of free inodes on that file system. Absent if it has no such limit."),
         row(Gauge, "lictor.disk.inodes", "", |r| maybe(r.disk.map(|disk| disk.inodes).filter(|inodes| *inodes > 0)),
@@ -156,17 +151,17 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.state.service_instances", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.instances)),
             "Number of service instances in the catalog."),
         row(Gauge, "consul.consul.state.nodes", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.nodes)),
-            "Same as `consul.state.nodes`, under the name that Consul 1.10 uses."),
+            "Consul 1.10's name for `consul.state.nodes`."),
         row(Gauge, "consul.consul.state.services", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.services)),
-            "Same as `consul.state.services`, under the name that Consul 1.10 uses."),
+            "Consul 1.10's name for `consul.state.services`."),
         row(Gauge, "consul.consul.state.service_instances", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.instances)),
-            "Same as `consul.state.service_instances`, under the name that Consul 1.10 uses."),
+            "Consul 1.10's name for `consul.state.service_instances`."),
         row(Gauge, "lictor.catalog.checks", "state", |r| by(CHECK_STATES, r.catalog.iter().flat_map(|all| all.checks)),
-            "Number of health checks in the catalog, by state: `passing`, `warning` or `critical`."),
+            "Number of `passing`, `warning` and `critical` checks in the catalog."),
         row(Gauge, "consul.state.kv_entries", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.keys)),
-            "Number of keys in the key-value store."),
+            "Number of keys."),
         row(Gauge, "lictor.store.bytes", "table", |r| each(r.catalog.iter().flat_map(|all| all.sizes.tables()).map(|(name, bytes)| ([name], bytes))),
-            "Estimated memory of the stored data, by table."),
+            "Estimated memory of the stored data."),
         row(Gauge, "lictor.store.quota_bytes", "", |r| maybe(r.agent.view.quota().map(|quota| quota.bytes)),
             "Quota for the stored data while this server leads."),
         row(Gauge, "lictor.store.quota_used_ratio", "", |r| maybe(r.agent.view.quota().zip(r.catalog).map(|(quota, all)| all.sizes.charged() as f64 / quota.bytes.max(1) as f64)),
@@ -180,17 +175,17 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "lictor.store.tokens", "", |r| maybe(r.catalog.map(|all| all.tokens)),
             "Number of ACL tokens."),
         row(Counter, "lictor.acl.replication_failures_total", "", |r| one(r.agent.totals.replication_failures),
-            "Number of times that this server, as the leader, failed to copy ACL tokens from the primary datacenter."),
+            "Number of this leader's failures to replicate ACL tokens."),
         row(Gauge, "lictor.acl.replication_failing", "", |r| of_server(r, r.findings.count(status::Kind::Replication)),
-            "1 while this server's ACL replica is frozen or stale, or its replication fails or lacks a token, otherwise 0."),
+            "1 while this server's ACL replica is frozen or stale, or its replication fails or lacks a token."),
     ]),
     ("Local services and checks", &[
         row(Gauge, "lictor.services", "", |r| one(r.agent.services),
-            "Number of services that are registered with this agent."),
+            "Number of services on this agent."),
         row(Gauge, "lictor.checks", "state", |r| by(CHECK_STATES, r.agent.checks),
-            "Number of health checks on this agent, by state: `passing`, `warning` or `critical`."),
+            "Number of `passing`, `warning` and `critical` checks on this agent."),
         row(Gauge, "lictor.catalog.in_sync", "", |r| one(r.agent.is_in_sync),
-            "1 if the catalog is in sync with this agent's services and checks, otherwise 0."),
+            "1 if the catalog is in sync with this agent's services and checks."),
     ]),
     ("Gossip", &[
         row(Gauge, "consul.members.servers", "datacenter", |r| of_datacenter(r, Some(r.agent.lan.live_servers)),
@@ -198,7 +193,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.members.clients", "datacenter", |r| of_datacenter(r, Some(r.agent.lan.members[0] - r.agent.lan.live_servers)),
             "Number of live client agents in this datacenter."),
         row(Gauge, "lictor.gossip.members", "pool state", |r| pools(r, |pool| by(MEMBER_STATES, pool.members)),
-            "Number of members, by pool (`lan` or `wan`) and state (`alive`, `leaving`, `left` or `failed`)."),
+            "Number of `alive`, `leaving`, `left` and `failed` members in the pool `lan` or `wan`."),
         row(Counter, "consul.serf.member.join", "", |r| one(r.agent.totals.members_joined),
             "Number of times that a member joined or rejoined."),
         row(Counter, "consul.serf.member.update", "", |r| one(r.agent.totals.members_updated),
@@ -210,47 +205,39 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "consul.serf.events", "", |r| one(r.agent.totals.user_events),
             "Number of user events that this agent has received."),
         row(Gauge, "consul.memberlist.health.score", "", |r| one(u64::from(r.agent.lan.health)),
-            "This agent's estimate of its own health, based on gossip. 0 is healthy. A higher score suggests that \
-             this agent is slow or has network problems."),
+            "0 if this agent is healthy, and higher if gossip suggests that it is slow or has network problems."),
         row(Counter, "lictor.gossip.refutations_total", "", |r| one(r.agent.totals.refutations),
-            "Number of times that another member reported this agent as suspect or failed, and this agent responded \
-             by announcing that it is alive."),
+            "Number of times that this agent has refuted a report that it is suspect or failed."),
         row(Counter, "lictor.gossip.failed_probes_total", "pool", |r| pools(r, |pool| one(pool.counters.probes_failed)),
             "Number of unanswered probes."),
         row(Gauge, "lictor.gossip.queued_broadcasts", "pool", |r| pools(r, |pool| one(pool.queued)),
-            "Number of messages that are waiting to be broadcast. Only user events, join announcements and leave \
-             announcements are counted."),
+            "Number of user events, joins and leaves that are waiting to be broadcast."),
         row(Counter, "lictor.gossip.dropped_total", "pool reason", |r| pools(r, dropped),
-            "Number of dropped gossip messages, by reason: `malformed`, `version` (different protocol version), \
-             `pool` (meant for a different gossip pool), `key` (wrong or missing encryption key), `unexpected` (such \
-             as an unsolicited reply), or `limit` (such as a full queue or too many members)."),
+            "Number of dropped gossip messages: `malformed`, a wrong `version`, `pool` or `key`, `unexpected` (such \
+             as an unsolicited reply), or over a `limit`."),
         row(Counter, "lictor.rpc.dropped_total", "", |r| one(r.agent.totals.dropped_messages),
-            "Number of messages from other agents that were dropped because they were corrupt, used a different \
-             protocol version, or came from a different cluster."),
+            "Number of dropped messages from agents: corrupt, of another protocol version, or of another cluster."),
     ]),
     ("HTTP", &[
         row(Counter, "lictor.http.requests_total", "method path status", |r| each(r.requests.responses.clone()),
-            "Number of completed requests. The `path` label names the endpoint, such as `v1_kv_` for `/v1/kv/<key>`. \
-             The label is `other` for the web UI and for unknown paths."),
+            "Number of completed requests. `path` is an endpoint such as `v1_kv_`, or `other` for the web UI and \
+             unknown paths."),
         row(Summary, "consul.api.http", "method path", |r| each(r.requests.durations.clone()),
-            "Time from receiving a request until its response headers are ready. For a blocking query, this includes \
-             the wait."),
+            "Time until a response's headers are ready, including a blocking query's wait."),
         row(Histogram, "lictor.http.request_duration_seconds", "method path", |r| each(r.requests.durations.clone()),
-            "Time from receiving a request until its response headers are ready. For a blocking query, this includes \
-             the wait."),
+            "Time until a response's headers are ready, including a blocking query's wait."),
         row(Counter, "lictor.http.refusals_total", "reason", refusals,
-            "Number of rejected requests, by reason: `denied` (missing permission), `unknown_token`, `too_large`, \
-             `overloaded`, `no_leader`, `disk_full` (also for the storage quota), `not_upgraded` (a feature requires \
-             newer servers), or `connections` (too many open connections)."),
+            "Number of rejected requests: `denied`, `unknown_token`, `too_large`, `overloaded`, `no_leader`, \
+             `disk_full` (also for the storage quota), `not_upgraded` (a feature requires newer servers), or too \
+             many `connections`."),
         row(Gauge, "lictor.http.connections", "", |r| maybe(r.connections.map(Connections::open)),
             "Number of open HTTP connections."),
         row(Gauge, "lictor.http.max_connections", "", |r| maybe(r.connections.map(Connections::current_limit)),
             "Limit on the number of open HTTP connections."),
         row(Gauge, "consul.rpc.queries_blocking", "", |r| one(r.agent.blocked_queries),
-            "Number of blocking queries that this agent is holding until their result changes."),
+            "Number of blocking queries that are waiting on this agent."),
         row(Gauge, "lictor.open_calls", "", |r| one(r.agent.open_calls),
-            "Number of requests in progress, including requests that were forwarded to another agent. The blocking \
-             queries that `consul.rpc.queries_blocking` counts are excluded."),
+            "Number of requests in progress, including forwarded ones, but not waiting blocking queries."),
     ]),
     ("Writes (measured on the leader)", &[
         row(Summary, "consul.kvs.apply", "", |r| operation(r, Operation::Kv),
@@ -262,8 +249,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Summary, "consul.session.renew", "", |r| operation(r, Operation::Renew),
             "Time to renew a session."),
         row(Summary, "consul.catalog.register", "", |r| operation(r, Operation::Register),
-            "Time to apply a catalog registration, whether an agent is syncing its own services or an application has \
-             called the catalog API."),
+            "Time to apply a catalog registration, from an agent or the catalog API."),
         row(Summary, "consul.catalog.deregister", "", |r| operation(r, Operation::Deregister),
             "Time to apply a catalog deregistration."),
         row(Summary, "consul.acl.apply", "", |r| operation(r, Operation::Acl),
@@ -271,56 +257,47 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
-            "Time to look up a request's ACL token. The time is 0 unless this agent had to fetch the token from a \
-             server. If this agent is a server, the metric omits reads that it answers immediately from memory."),
+            "Time to fetch a request's token from a server, or 0 for a known token. A server omits reads that it \
+             answers immediately."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
-            "Number of ACL token lookups that were answered from this agent's state store or cache."),
+            "Number of token lookups that this agent answered itself."),
         row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),
-            "Number of ACL token lookups for which this agent had to ask a server."),
+            "Number of token lookups that needed a server."),
         row(Counter, "consul.client.rpc", "", |r| count(r, Operation::Rpc),
-            "Number of RPCs that this agent has sent to a server, including the requests that it forwards for API \
-             clients."),
+            "Number of RPCs that this agent has sent to servers, including forwarded requests."),
         row(Counter, "consul.client.rpc.failed", "", |r| count(r, Operation::RpcFailed),
-            "Number of RPCs that failed because no server or leader responded, or because the leader could not \
-             commit."),
+            "Number of RPCs that reached no server or leader, or were not committed."),
         row(Counter, "consul.client.rpc.exceeded", "", |r| count(r, Operation::RpcExceeded),
-            "Number of RPCs that were rejected for one of three reasons: a rate limit was exceeded, too many requests \
-             were in progress, or the leader had too many uncommitted writes."),
+            "Number of RPCs that exceeded a limit on rates, requests in progress or uncommitted writes."),
         row(Counter, "consul.rpc.request", "", |r| one(r.agent.activity.rpc_requests),
             "Number of RPCs that this server has received from other agents."),
         row(Counter, "consul.rpc.query", "", |r| one(r.agent.activity.rpc_queries),
             "Number of reads that this server has received. Reads by its own clients are estimated at high rates."),
         row(Counter, "consul.rpc.rate_limit.exceeded", "limit_type mode", rates_exceeded,
-            "Number of requests that exceeded the rate limits in this server's `limits.request_limits` setting. \
-             `limit_type` is `global/read` or `global/write`, and `mode` is `enforcing` (rejected) or `permissive` \
-             (served)."),
+            "Number of requests above `limits.request_limits`. `limit_type` is `global/read` or `global/write`, and \
+             `mode` is `enforcing` or `permissive`."),
     ]),
     ("DNS", &[
         row(Counter, "lictor.dns.questions_total", "kind code", |r| each(r.dns.all().into_iter().map(|(kind, code, count)| ([kind, code], count))),
-            "Number of DNS queries, by response code and kind. The kind is `node`, `service`, `query` (a prepared \
-             query), `reverse` (reverse lookup), `domain` (the agent's DNS domain itself, such as `consul`), \
-             `elsewhere` (a name outside that domain), or `malformed`."),
+            "Number of DNS queries. The kind is `node`, `service`, `query` (a prepared query), `reverse`, `domain` \
+             (the domain itself), `elsewhere` (outside the domain) or `malformed`."),
         row(Summary, "consul.dns.domain_query", "node", |r| of_node(r, r.dns.own.read()),
-            "Time to answer a query for a name in the agent's DNS domain. The `node` label is this agent's name."),
+            "Time to answer a query in the agent's domain. `node` is this agent's name."),
         row(Summary, "consul.dns.ptr_query", "node", |r| of_node(r, r.dns.reverse.read()),
             "Time to answer a reverse lookup."),
         row(Histogram, "lictor.dns.question_duration_seconds", "domain",
             |r| by(["own", "reverse", "elsewhere"], [r.dns.own.read(), r.dns.reverse.read(), r.dns.elsewhere.read()]),
-            "Time to answer a DNS query, by `domain`: `own` (the agent's domain), `reverse` (reverse lookup), or \
-             `elsewhere` (any other name)."),
+            "Time to answer a DNS query. `domain` is `own`, `reverse` or `elsewhere`."),
     ]),
     ("Certificates", &[
         row(Gauge, "lictor.tls.expiry_seconds", "certificate", expiries,
-            "Time until a loaded certificate expires, or 0 if it has expired: `agent`, `ca`, or a separate one for \
-             `https`."),
+            "Time until the `agent`, `ca` or `https` certificate expires, or 0 afterwards."),
         row(Gauge, "lictor.tls.refused", "certificate", |r| by(["own", "peer"], [r.findings.inspection.is_refused, r.findings.inspection.refuses_peer]),
-            "1 while connections to another agent fail because of this agent's (`own`) or the `peer`'s certificate, \
-             otherwise 0."),
+            "1 while connections to another agent fail because of this agent's (`own`) or the `peer`'s certificate."),
         row(Gauge, "lictor.auto_encrypt.failing", "", |r| maybe(r.issued.map(|_| r.findings.count(status::Kind::AutoEncrypt))),
-            "1 if this client agent's last request for a certificate failed, otherwise 0."),
+            "1 if this client agent's last request for a certificate failed."),
         row(Gauge, "lictor.auto_encrypt.expiry_seconds", "", |r| maybe(r.issued.map(|issued| issued.time_left().as_secs())),
-            "Time until this agent's TLS certificate expires, or 0 if the agent has no valid certificate. Reported \
-             only by client agents that get their certificate from the servers (`auto_encrypt.tls`)."),
+            "Time until the certificate from `auto_encrypt.tls` expires, or 0 without a valid one."),
         row(Counter, "lictor.auto_encrypt.failures_total", "", |r| maybe(r.issued.map(Issued::failures)),
             "Number of times that this client agent asked every known server for a certificate and received none."),
     ]),
@@ -328,26 +305,25 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "lictor.audit.records_total", "", |r| maybe(r.audit.as_ref().map(|audit| audit.written)),
             "Number of lines written to the audit log."),
         row(Counter, "lictor.audit.lost_records_total", "", |r| maybe(r.audit.as_ref().map(|audit| audit.lost)),
-            "Number of audit records that were dropped because too many records were already waiting to be written."),
+            "Number of audit records that a full queue has dropped."),
         row(Gauge, "lictor.audit.queued_bytes", "", |r| maybe(r.audit.as_ref().map(|audit| audit.queued_bytes)),
             "Size of the audit records that are not yet on disk."),
         row(Gauge, "lictor.audit.failing", "", |r| maybe(r.audit.as_ref().map(|audit| audit.failure.is_some())),
-            "1 while the audit log cannot be written or its disk is too slow, otherwise 0."),
+            "1 while the audit log cannot be written or its disk is too slow."),
         row(Gauge, "lictor.audit.rotation_failing", "",
             |r| maybe(r.audit.as_ref().map(|audit| audit.rotation_failure.is_some())),
-            "1 while the audit log is written but cannot be rotated, otherwise 0."),
+            "1 while the audit log is written but cannot be rotated."),
     ]),
     ("Scheduled snapshots (servers only)", &[
         row(Gauge, "lictor.backup.age_seconds", "", |r| maybe(r.backups.and_then(|backups| backups.age()).map(|age| age.as_secs_f64())),
-            "Age of the datacenter's newest scheduled snapshot, whichever server saved it. Only snapshots that passed \
-             verification count. The metric is absent until the first such snapshot exists."),
+            "Age of the datacenter's newest verified scheduled snapshot. Absent until one exists."),
         row(Gauge, "lictor.backup.overdue", "", |r| maybe(r.backups.map(|backups| backups.is_overdue())),
-            "1 if the newest scheduled snapshot is older than two intervals, otherwise 0."),
+            "1 if the newest scheduled snapshot is older than two intervals."),
         row(Gauge, "lictor.backup.failing", "", |r| maybe(r.backups.map(|backups| backups.is_failing)),
             "1 if a scheduled snapshot has failed or stalled on this server and no server has saved a newer one \
-             since, otherwise 0."),
+             since."),
         row(Counter, "lictor.backup.attempts_total", "result", |r| by(["saved", "failed"], r.backups.iter().flat_map(|all| [all.saved, all.failed])),
-            "Number of scheduled snapshots that this server has attempted, by result: `saved` or `failed`."),
+            "Number of this server's `saved` and `failed` scheduled snapshots."),
     ]),
     ("Process", &[
         row(Gauge, "lictor.build_info", "version revision", |_| each([([VERSION, REVISION], true)]),
@@ -569,12 +545,13 @@ pub(super) mod tests {
     fn reference_has_all_metrics() {
         let mut tables = String::new();
         for (subject, metrics) in SUBJECTS {
-            write!(tables, "\n## {subject}\n\n| name | kind | labels | meaning |\n|---|---|---|---|\n").unwrap();
+            write!(tables, "\n## {subject}\n\n| name and labels | kind | meaning |\n|---|---|---|\n").unwrap();
             for metric @ Metric { kind, name, help, .. } in *metrics {
                 let dotted = if *kind == Histogram { String::new() } else { format!("<br>`{name}`") };
-                let labels = metric.labels().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
+                let labels = metric.labels().collect::<Vec<_>>().join(",");
+                let labels = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
                 let (name, kind) = (scrape::name(name), format!("{kind:?}").to_lowercase());
-                writeln!(tables, "| `{name}`{dotted} | {kind} | {labels} | {help} |").unwrap();
+                writeln!(tables, "| `{name}{labels}`{dotted} | {kind} | {help} |").unwrap();
             }
         }
         let path = docs("reference/metrics.md");
