@@ -581,3 +581,41 @@ fn pages_referenced_in_code_exist() {
         }
     }
 }
+
+/// The extensions of the files that comments cite. Files that only exist at run time, such as `peers.json`, have others.
+const CITED_KINDS: [&str; 7] = ["rs", "md", "txt", "py", "toml", "patch", "css"];
+
+/// A comment may omit the leading folders of a path.
+#[test]
+fn files_cited_in_comments_exist() {
+    let folders = [root(), root().join(".ci")];
+    let known: Vec<PathBuf> =
+        folders.iter().flat_map(|folder| CITED_KINDS.iter().flat_map(|kind| files(folder, kind))).collect();
+    let mut by_name: BTreeMap<_, Vec<&PathBuf>> = BTreeMap::new();
+    for file in &known {
+        by_name.entry(file.file_name()).or_default().push(file);
+    }
+    let exists = |path: &Path| by_name.get(&path.file_name()).is_some_and(|it| it.iter().any(|it| it.ends_with(path)));
+
+    let mut count = 0;
+    let mut missing = Vec::new();
+    for file in rust_files(&root()) {
+        let text = fs::read_to_string(&file).expect("a source file");
+        for path in text.lines().filter(|line| line.trim_start().starts_with("//")).flat_map(cited_files) {
+            count += 1;
+            if !exists(path) {
+                missing.push(format!("{} cites {}", file.display(), path.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "the repository lacks these files: {missing:#?}");
+    assert!(count > 100, "the check sees only {count} citations");
+}
+
+/// Returns the paths that a line of a comment has in backticks, without any leading `../`.
+fn cited_files(line: &str) -> impl Iterator<Item = &Path> {
+    let quoted = line.split('`').skip(1).step_by(2);
+    let words = quoted.filter(|text| text.chars().all(|c| c.is_alphanumeric() || "/-_.".contains(c)));
+    let paths = words.map(|word| Path::new(word.trim_start_matches("../")));
+    paths.filter(|path| path.extension().is_some_and(|extension| CITED_KINDS.iter().any(|kind| extension == *kind)))
+}

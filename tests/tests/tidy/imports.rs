@@ -135,7 +135,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Returns `directory/mod.rs` if that file exists, and `directory.rs` otherwise.
+    /// Returns `<directory>/mod.rs` if that file exists, and `directory.rs` otherwise.
     fn file_of(&self, directory: &Path) -> PathBuf {
         let inside = directory.join("mod.rs");
         if (self.read)(&inside).is_some() { inside } else { directory.with_extension("rs") }

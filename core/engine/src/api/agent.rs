@@ -1,4 +1,5 @@
-//! Operations on a single agent: its gossip members, services, checks and configuration (see `agent-http.txt`).
+//! Operations on a single agent: its gossip members, services, checks and configuration
+//! (see `docs/reference/http.md`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

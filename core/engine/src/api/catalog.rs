@@ -1,5 +1,5 @@
-//! The catalog and its operations (`http-api.txt`, "Catalog"). The catalog holds a datacenter's nodes, services and
-//! checks.
+//! The catalog and its operations (see `docs/reference/http.md`). The catalog holds a datacenter's nodes, services
+//! and checks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -58,7 +58,7 @@ pub struct Service {
     /// The instance's port. Any number is accepted.
     pub port: i64,
     /// Whether other clients may override this service's tags in the catalog. If so, the agent preserves their changes
-    /// (see `agent-http.txt`).
+    /// (see `docs/guide/services.md`).
     pub enable_tag_override: bool,
     /// User-defined metadata.
     pub meta: Meta,

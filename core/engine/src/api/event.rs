@@ -1,4 +1,4 @@
-//! User events (see "Event" in `http-api.txt`). Any client can fire an event, and gossip delivers it to each agent at
+//! User events (see `docs/reference/http.md`). Any client can fire an event, and gossip delivers it to each agent at
 //! most once.
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Queries for health checks, and the standard check statuses (see "Health" in `http-api.txt`).
+//! Queries for health checks, and the standard check statuses (see `docs/reference/http.md`).
 
 use std::sync::Arc;
 

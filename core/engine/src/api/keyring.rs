@@ -1,4 +1,4 @@
-//! Operations on the gossip encryption keys of all agents (`operator-http.txt`, "keyring").
+//! Operations on the gossip encryption keys of all agents (see `docs/reference/http.md`).
 
 use std::collections::BTreeMap;
 

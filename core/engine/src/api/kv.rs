@@ -1,4 +1,4 @@
-//! Operations on the key-value store (see "KV" in `http-api.txt`).
+//! Operations on the key-value store (see `docs/reference/http.md`).
 
 use std::sync::Arc;
 

@@ -264,7 +264,7 @@ impl Request {
     }
 }
 
-/// The consistency mode of a read (see "Consistency Modes" in `http-api.txt`).
+/// The consistency mode of a read (see `docs/guide/concepts.md`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
     /// Reads from the leader under its lease. This is linearizable as long as clocks drift by less than

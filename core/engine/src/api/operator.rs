@@ -1,4 +1,4 @@
-//! Administrative operations on the cluster, covering raft membership and autopilot (see `operator-http.txt`).
+//! Administrative operations on the cluster, covering raft membership and autopilot (see `docs/reference/http.md`).
 
 use std::net::SocketAddr;
 

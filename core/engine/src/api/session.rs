@@ -1,4 +1,4 @@
-//! Sessions, which hold locks (`http-api.txt`, "Session").
+//! Sessions, which hold locks (see `docs/reference/http.md`).
 //!
 //! A session belongs to a node. The session ends in any of these cases:
 //!

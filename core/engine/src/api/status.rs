@@ -1,4 +1,4 @@
-//! Queries for the receiving server's view of Raft (see "Status" in `http-api.txt`).
+//! Queries for the receiving server's view of Raft (see `docs/reference/http.md`).
 
 use serde::{Deserialize, Serialize};
 

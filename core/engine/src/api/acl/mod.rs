@@ -1,4 +1,4 @@
-//! Operations on ACL tokens, policies and roles (see "ACL" in `http-api.txt`).
+//! Operations on ACL tokens, policies and roles (see `docs/reference/http.md`).
 //!
 //! Two APIs operate on the same table of tokens. The legacy API of Consul 0.7 identifies a token by its secret, and
 //! stores rules directly in the token. The newer API ([`Change`] and [`Query`]) identifies a token by its accessor, and

@@ -1,4 +1,4 @@
-//! ACL rules: parsing them and evaluating the permissions that they grant (see "ACL" in `http-api.txt`).
+//! ACL rules: parsing them and evaluating the permissions that they grant (see `docs/guide/acl.md`).
 //!
 //! A token's rules are written in HCL or JSON, and allow or deny reads and writes. Rules for resources such as keys,
 //! services and nodes match by name or prefix. Other rules, such as `operator`, cover a whole area. The default policy

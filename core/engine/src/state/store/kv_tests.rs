@@ -1,4 +1,4 @@
-//! Directed tests of locks, conditions and listings. `core/engine/tests/store.rs` checks the rest against a model.
+//! Directed tests of locks, conditions and listings. `tests/engine/store/kv.rs` checks the rest against a model.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
