@@ -37,7 +37,8 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         keys::search(reader, &root),
         activity::matching(reader, &search)
     );
-    let (services, nodes) = (services?, nodes?);
+    let services = services?;
+    let nodes = nodes?;
     let catalog = Catalog::read(reader, services.keys()).await.map_err(|failure| reader.note(failure));
 
     let services = search.clone().filter(&services, services::service_fields);

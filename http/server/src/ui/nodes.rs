@@ -71,7 +71,8 @@ impl Servers {
 }
 
 async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
-    let (place, mut search) = (reader.place, Search::of(reader.place));
+    let place = reader.place;
+    let mut search = Search::of(place);
     let (nodes, failing) = tokio::try_join!(reader.nodes(), survey::failing(reader))?;
     let servers = &Servers::read(reader).await;
     let mut by_node: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
@@ -91,7 +92,8 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     if lists::order(place).0 == "address" {
         found.sort_by_cached_key(|(_, node)| (node.address.parse::<IpAddr>().ok(), node.address.clone()));
     }
-    let (search, matches) = (&search, found.len());
+    let search = &search;
+    let matches = found.len();
     let controls = lists::select(place, "Filter by name, address or key=value", &mut found);
     let paged = Paged::list(place, &found);
     // Use a separate reader so that these reads are not watched. The failing checks are already watched. Watching all

@@ -483,7 +483,8 @@ impl<'r> Reader<'r> {
         let mut response = reply.and_then(|reply| Ok(reply?)).map_err(|failure| self.note(failure))?;
         let is_health = matches!(call.request, Request::Health(_));
         if let (Some(meta), Some(read)) = (response.meta_mut(), call.request.read_options_mut()) {
-            (read.index, read.wait) = (meta.index, Some(LONGEST_WAIT));
+            read.index = meta.index;
+            read.wait = Some(LONGEST_WAIT);
             let mut sources = self.sources();
             sources.is_health_outdated |= is_health && !meta.known_leader;
             sources.queries.push(call);

@@ -43,14 +43,16 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
 /// Renders one page of the service list. Sorting the list needs only the failing checks, so a healthy service's
 /// instances are read only if the service appears on this page.
 async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
-    let (place, mut search) = (reader.place, Search::of(reader.place));
+    let place = reader.place;
+    let mut search = Search::of(place);
     let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0, |_| true))?;
     let mut found = Vec::new();
     for (name, tags) in search.filter(&names, service_fields) {
         let affected = survey.report.service(name);
         found.push((affected.map_or(Status::Passing, |it| Status::of_severity(it.severity)), (name, tags)));
     }
-    let (search, matches) = (&search, found.len());
+    let search = &search;
+    let matches = found.len();
     match lists::order(place).0 {
         "tags" => found.sort_by_key(|(_, (_, tags))| (tags.is_empty(), *tags)),
         // Within a state, the services with the fewest available instances come first.
@@ -141,13 +143,15 @@ pub(super) fn address(service: &Service, node: &Node) -> String {
 async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure> {
     let (instances, queries, onsets, notice) =
         tokio::join!(reader.instances(service), reader.prepared_queries(), Onsets::read(reader), partial_view(reader));
-    let (mut instances, mut queries) = (instances?, queries.unwrap_or_default());
+    let mut instances = instances?;
+    let mut queries = queries.unwrap_or_default();
     if instances.is_empty() {
         return Ok(Content::missing("service"));
     }
     instances.sort_by_cached_key(status_of);
     queries.retain(|query| !query.name.is_empty() && same_name(&query.service.service, service));
-    let (mut search, shared) = (Search::of(reader.place), common_tags(&instances));
+    let mut search = Search::of(reader.place);
+    let shared = common_tags(&instances);
     // The state filter counts an instance without checks as not failing.
     let rate = |instance| Some(status_of(instance)).filter(|it| *it != Status::Unchecked).unwrap_or(Status::Passing);
     let mut found: Vec<_> =
@@ -221,7 +225,8 @@ fn instance(
 ) -> Html {
     let Instance { node, service, checks } = instance;
     let own_tags: Vec<_> = tags_of(instance).filter(|tag| !shared.contains(tag)).collect();
-    let (status, checks) = (status_of(instance), Checks::new(checks));
+    let status = status_of(instance);
+    let checks = Checks::new(checks);
     let [failing, others] = [&checks.failing, &checks.others].map(|some| {
         html! {
             @for check in some.iter().take(SHOWN) { (health::render_check(&checks, check, onsets, &html! {})) }

@@ -25,7 +25,8 @@ pub(super) async fn page(reader: &Reader<'_>, folder: &Key) -> Result<Content, F
     if entries.is_empty() {
         return Ok(Content::missing("folder"));
     }
-    let (keys, locked) = (count(entries.len(), "key"), entries.iter().filter(|entry| entry.session.is_some()).count());
+    let keys = count(entries.len(), "key");
+    let locked = entries.iter().filter(|entry| entry.session.is_some()).count();
     let rows = html! {
         @for entry in entries.iter().take(ROWS) {
             tr { td { (link(&place.to(Page::Key(entry.key.clone())), &text(&entry.key))) } td.num { (size(entry.value.len())) } }

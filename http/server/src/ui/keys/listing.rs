@@ -39,7 +39,8 @@ struct Item {
 
 impl Item {
     fn add(&mut self, entry: &Arc<Entry>) {
-        (self.keys, self.bytes) = (self.keys + 1, self.bytes + entry.value.len());
+        self.keys += 1;
+        self.bytes += entry.value.len();
         self.changed = self.changed.max(entry.modify_index);
         self.entry = Some(Arc::clone(entry));
     }
