@@ -136,6 +136,29 @@ fn pages_show_only_data_that_the_token_may_read() {
 }
 
 #[test]
+fn service_list_says_that_the_token_may_hide_instances() {
+    let agent = Agent::start(&["-dev", GUARDED]);
+    let token = guard(&agent);
+    let has_notice = |secret: &str| {
+        let answer = ask(&agent, "GET /ui/dc1/services", &[&format!("X-Consul-Token: {secret}")], "");
+        answer.text().contains("only the instances that it can read")
+    };
+    assert!(has_notice(token["SecretID"].as_str().unwrap()));
+    assert!(!has_notice(ROOT));
+}
+
+#[test]
+fn service_with_a_dot_shows_no_dns_name() {
+    let agent = dev();
+    for (service, has_dns_name) in [("db", true), ("primary.db", false)] {
+        register(&agent, service, "c1", "passing", "");
+        let page = agent.get(&format!("/ui/dc1/services/{service}"));
+        assert_eq!(page.status, 200, "{service}");
+        assert_eq!(page.text().contains("db.service.consul"), has_dns_name, "{service}");
+    }
+}
+
+#[test]
 fn other_sites_can_link_to_pages_and_do_nothing_else() {
     let agent = dev();
     let link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Dest: document"];

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use lictor_core::api::catalog::{Node, Service};
 use lictor_core::api::health::Instance;
@@ -45,7 +46,8 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
 async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     let place = reader.place;
     let mut search = Search::of(place);
-    let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0, |_| true))?;
+    let (names, survey, notice) =
+        tokio::try_join!(reader.services(), Survey::take(reader, 0, |_| true), partial_view(reader).map(Ok))?;
     let mut found = Vec::new();
     for (name, tags) in search.filter(&names, service_fields) {
         let affected = survey.report.service(name);
@@ -70,6 +72,7 @@ async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     let rows = try_join_all(reads).await?;
     let body = html! {
         (controls)
+        (notice)
         (survey.caveat())
         @if rows.is_empty() {
             (nothing_chosen(place, "service", matches))
@@ -165,8 +168,9 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     let body = html! {
         p.lead {
             (state_of(&instances).badge()) " · "
-            (number(Summary::new(&instances).available)) " of " (count(instances.len(), "instance")) " available · "
-            code { (name(service)) ".service." (datacenter) (domain) }
+            (number(Summary::new(&instances).available)) " of " (count(instances.len(), "instance")) " available"
+            // DNS would take the part before a dot for a tag, and look up another service.
+            @if !service.contains('.') { " · " code { (name(service)) ".service." (datacenter) (domain) } }
         }
         (notice)
         (shared_tags(&shared.iter().copied().collect::<Vec<_>>()))
@@ -193,7 +197,7 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
 async fn partial_view(reader: &Reader<'_>) -> Html {
     let is_partial =
         reader.visitor.ui.has_access_control && reader.activity(0, false).await.is_ok_and(|it| !it.sees_all_health);
-    html! { @if is_partial { p.hint #partial { "Your token cannot read all nodes and services. This state covers only the instances that it can read." } } }
+    html! { @if is_partial { p.hint #partial { "Your token cannot read all nodes and services. This page covers only the instances that it can read." } } }
 }
 
 fn tags_of(instance: &Instance) -> impl Iterator<Item = &str> {
