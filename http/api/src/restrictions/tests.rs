@@ -1,6 +1,7 @@
 //! Tests of the patterns, and of the paths that a request reaches.
 
 use bytes::Bytes;
+use lictor_core::api::acl;
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
 
@@ -32,6 +33,13 @@ fn only_keys_are_case_sensitive() {
     for path in ["/v1/kv/A b", "/v1/kv/a", "/v1/catalog/nodes"] {
         assert!(!restrictions.blocks(path.as_bytes()), "{path}");
     }
+}
+
+#[test]
+fn replication_status_is_blocked_only_by_its_own_path() {
+    let is_blocked = |prefix| parse(&[prefix], &[]).unwrap().blocks_request(&acl::Request::Replication.into());
+    assert!(is_blocked("/v1/acl"));
+    assert!(!is_blocked("/v1/snapshot"));
 }
 
 #[test]

@@ -254,7 +254,7 @@ describe! {
         kind: Read(Table, read), need: Nothing, objects: [];
     // The replication status reveals nothing about tokens.
     "acl.replication": Self::Replication =>
-        kind: Inspect, need: Nothing, objects: [];
+        kind: Inspect, need: Nothing, objects: [], path: at("acl/replication", "");
     "acl.query": Self::Query { query: Query::Own(secret), read } =>
         kind: Read(Table, read), need: OwnToken(secret), objects: [], path: at("acl/token/self", "");
     "acl.query": Self::Query { query: Query::Token(id), read } =>
