@@ -147,12 +147,13 @@ fn run(args: Vec<OsString>) -> ExitCode {
         }
         return match flags::read(&definition, path.to_vec()) {
             Ok(parsed) => help::on_request(&definition, &parsed.path),
-            Err(message) => refuse(&message),
+            Err(message) => refuse(&message, ExitCode::FAILURE),
         };
     }
+    let usage_status = usage_status(&args);
     let parsed = match flags::read(&definition, args) {
         Ok(parsed) => parsed,
-        Err(message) => return refuse(&message),
+        Err(message) => return refuse(&message, usage_status),
     };
     if parsed.help {
         agent::release_kept_sockets();
@@ -162,7 +163,8 @@ fn run(args: Vec<OsString>) -> ExitCode {
         agent::release_kept_sockets();
         return help::show(&definition, &parsed.path);
     }
-    let status = execute(definition, &parsed.path, parsed.args);
+    let status =
+        execute(definition, &parsed.path, parsed.args).unwrap_or_else(|message| refuse(&message, usage_status));
     if let Some(option) = parsed.misplaced {
         hint::hint(format_args!(
             "{option} was treated as a positional argument, not as an option. Options go before the first argument."
@@ -171,18 +173,16 @@ fn run(args: Vec<OsString>) -> ExitCode {
     status
 }
 
-/// Parses a command line in clap's syntax, and runs the command that `path` names.
-fn execute(definition: Command, path: &[String], args: Vec<OsString>) -> ExitCode {
+/// Parses a command line in clap's syntax, and runs the command that `path` names. Fails with a message for the user if
+/// the command line is invalid.
+fn execute(definition: Command, path: &[String], args: Vec<OsString>) -> Result<ExitCode, String> {
     let matches = match definition.try_get_matches_from(args) {
         Ok(matches) => matches,
-        Err(error) if path == ["agent"] => return refuse(&flags::sentence(&flags::without_stray_value(error))),
-        Err(error) => return refuse(&flags::sentence(&error)),
+        Err(error) if path == ["agent"] => return Err(flags::sentence(&flags::without_stray_value(error))),
+        Err(error) => return Err(flags::sentence(&error)),
     };
-    let cli = match Cli::from_arg_matches(&matches) {
-        Ok(cli) => cli,
-        Err(error) => return refuse(&flags::sentence(&error)),
-    };
-    match cli.command {
+    let cli = Cli::from_arg_matches(&matches).map_err(|error| flags::sentence(&error))?;
+    Ok(match cli.command {
         Commands::Acl(args) => acl::run(*args),
         Commands::Agent(args) => agent::run(*args, &matches),
         Commands::Catalog(args) => catalog::run(args),
@@ -222,7 +222,7 @@ fn execute(definition: Command, path: &[String], args: Vec<OsString>) -> ExitCod
         Commands::Validate(args) => configtest::validate(args),
         Commands::Version(args) => version::run_with(&args),
         Commands::Watch(args) => watch::run(args),
-    }
+    })
 }
 
 /// Returns the definition of all commands and options.
@@ -237,11 +237,21 @@ fn last_wins(command: Command) -> Command {
     command.args_override_self(true).mut_subcommands(last_wins)
 }
 
-/// Reports an invalid command line.
-fn refuse(message: &str) -> ExitCode {
+/// Returns the exit status for a command line if that line is invalid. A script must not take a mistyped option for the
+/// verdict "degraded" or "denied".
+fn usage_status(args: &[OsString]) -> ExitCode {
+    match args {
+        [command, ..] if command == "health" => ExitCode::from(health::UNKNOWN),
+        [group, command, ..] if group == "acl" && command == "check" => ExitCode::from(acl::check::UNKNOWN),
+        _ => ExitCode::FAILURE,
+    }
+}
+
+/// Reports an invalid command line, and returns `status`.
+fn refuse(message: &str, status: ExitCode) -> ExitCode {
     agent::release_kept_sockets();
     complain!("{message}");
-    ExitCode::FAILURE
+    status
 }
 
 #[cfg(test)]

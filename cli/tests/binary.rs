@@ -32,6 +32,21 @@ fn unknown_option_is_reported_and_nothing_starts() {
 }
 
 #[test]
+fn invalid_command_line_is_not_a_verdict() {
+    for (words, status) in [
+        ("health", 3),
+        ("health -no-such-option web", 3),
+        ("health -since=never web", 3),
+        ("acl check", 2),
+        ("acl check key:read a -no-such-option", 2),
+        ("acl token list -no-such-option", 1),
+    ] {
+        let output = lictor(&words.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(status), "{words}: {}", output_of(&output));
+    }
+}
+
+#[test]
 fn configuration_files_are_tested_without_an_agent() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("agent.json");

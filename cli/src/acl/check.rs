@@ -14,15 +14,15 @@ use crate::format::Format;
 use crate::line::one_line;
 
 /// The exit status if the question has no answer. 0 means allowed, and 1 denied.
-const UNKNOWN: u8 = 2;
+pub(crate) const UNKNOWN: u8 = 2;
 
 /// Shows whether a token has a permission, and by which rule
 #[derive(Debug, clap::Args)]
 #[command(
     long_about = "Shows whether a token has a permission, and which rule, policy, role, identity or default policy\n\
                         decides. Any token may ask for its own verdict. The rule and other tokens need acl:read.\n\n\
-                        The exit status is 0 if the permission is allowed, 1 if it is denied or the command line is\n\
-                        invalid, and 2 if the servers give no answer or the permission is malformed.\n\n    \
+                        The exit status is 0 if the permission is allowed, 1 if it is denied, and 2 if the servers\n\
+                        give no answer or the command line is invalid.\n\n    \
                         $ lictor acl check -token-file=app.token service:read web\n    \
                         $ lictor acl check -id=6a1253d2 key_prefix:write app/\n    \
                         $ lictor acl check operator:read"

@@ -3,7 +3,7 @@
 mod api;
 mod auth_method;
 mod binding_rule;
-mod check;
+pub(crate) mod check;
 mod expanded;
 mod grants;
 mod policy;

@@ -24,7 +24,7 @@ use crate::format::Format;
 use crate::status::stored_check;
 
 /// The exit status if the service's health is unknown. The statuses are those of `lictor status`.
-const UNKNOWN: u8 = 3;
+pub(crate) const UNKNOWN: u8 = 3;
 
 /// Shows why a service is healthy or failing
 #[derive(Debug, clap::Args)]
@@ -32,7 +32,7 @@ const UNKNOWN: u8 = 3;
     disable_help_flag = true,
     long_about = "Shows the instances of a service, the full output of their failing checks, and their recent changes.\n\n\
                   The exit status is 0 if no check fails, 1 if the service is degraded or partly in maintenance, 2 if\n\
-                  no instance is available, and 3 if the health is unknown.\n\n\
+                  no instance is available, and 3 if the health is unknown or the command line is invalid.\n\n\
                   If ACLs are enabled, the token needs service:read for the service and node:read for its nodes.\n\n    \
                   $ lictor health web\n    \
                   $ lictor health -since=1h web"
