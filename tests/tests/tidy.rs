@@ -582,13 +582,13 @@ fn pages_referenced_in_code_exist() {
     }
 }
 
-/// The extensions of the files that comments cite. Files that only exist at run time, such as `peers.json`, have others.
+/// The extensions of cited files. Files that exist only at run time, such as `peers.json`, have other extensions.
 const CITED_KINDS: [&str; 7] = ["rs", "md", "txt", "py", "toml", "patch", "css"];
 
 /// A comment may omit the leading folders of a path.
 #[test]
 fn files_cited_in_comments_exist() {
-    let folders = [root(), root().join(".ci")];
+    let folders = [root(), root().join(".ci"), root().join(".cargo")];
     let known: Vec<PathBuf> =
         folders.iter().flat_map(|folder| CITED_KINDS.iter().flat_map(|kind| files(folder, kind))).collect();
     let mut by_name: BTreeMap<_, Vec<&PathBuf>> = BTreeMap::new();
