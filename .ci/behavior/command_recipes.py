@@ -154,6 +154,7 @@ RECIPES = {
     "operator datacenter-id": Recipe(("-data-dir=absent",), scratch.FILES, fails=OFFLINE),
     "operator raft remove-peer": Recipe(("-address=192.0.2.9:8300",), scratch.NO_TRACE, fails=ONE_SERVER),
     "operator raft transfer-leader": Recipe(area=scratch.NO_TRACE, fails=ONE_SERVER),
+    "operator set-aside": Recipe(("-data-dir=absent",), scratch.FILES, fails=OFFLINE),
     "operator storage": MEASUREMENTS,
     "operator top": MEASUREMENTS,
     "ready": Recipe(),

@@ -6,6 +6,7 @@ mod out;
 mod acl;
 mod agent;
 mod allocator;
+mod aside;
 mod catalog;
 mod completion;
 mod configtest;

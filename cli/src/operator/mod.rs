@@ -4,6 +4,7 @@ mod autopilot;
 mod datacenter_id;
 mod raft;
 mod recover;
+mod set_aside;
 mod storage;
 mod top;
 
@@ -35,6 +36,7 @@ enum Commands {
     Storage(Box<storage::Args>),
     Top(Box<top::Args>),
     DatacenterId(datacenter_id::Args),
+    SetAside(set_aside::Args),
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -44,6 +46,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Some(Commands::Storage(args)) => error::status(storage::run(*args)),
         Some(Commands::Top(args)) => error::status(top::run(*args)),
         Some(Commands::DatacenterId(args)) => error::status(datacenter_id::run(args)),
+        Some(Commands::SetAside(args)) => error::status(set_aside::run(&args)),
         None => error::status(Err(help::after("A subcommand must be specified", &["operator"]))),
     }
 }

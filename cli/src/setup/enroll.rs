@@ -71,8 +71,8 @@ fn enroll(args: &Args) -> Result<(), String> {
     let role = if token.role == Role::Server { "a server" } else { "a client agent" };
     say!("Enrolled {} as {role} of datacenter {}, at {}.", config.name, token.datacenter, config.address.ip());
     instructions::print_files(&configuration);
-    if let Some(former) = former {
-        say!("==> Moved the former identity and raft log to {}, because the CA has changed", former.display());
+    for folder in former {
+        say!("==> Moved the former identity and raft log to {}, because the CA has changed", folder.display());
     }
     instructions::print_start(&configuration);
     Ok(())
@@ -101,20 +101,20 @@ fn read_token(file: &Path) -> Result<JoinToken, String> {
     JoinToken::parse(&text).map_err(|why| format!("{source}: {why}"))
 }
 
-/// Enrolls the machine, and stores its identity. Returns the folder with a former cluster's files, if there are any.
-fn obtain_identity(configuration: &Configuration, token: &JoinToken) -> Result<Option<PathBuf>, String> {
+/// Enrolls the machine, and stores its identity. Returns the folders with a former cluster's files, if there are any.
+fn obtain_identity(configuration: &Configuration, token: &JoinToken) -> Result<Vec<PathBuf>, String> {
     let data_dir = &configuration.data_dir;
     let staging = former_cluster::staging(data_dir);
-    let mut former = None;
+    let mut former = Vec::new();
     if former_cluster::is_present(data_dir, token.pin) {
         exchange(&Folder::new(&staging), configuration, token).inspect_err(|_| {
             // After an unknown outcome, the directory has the key, and stays.
             let _ = fs::remove_dir(&staging);
         })?;
-        former = Some(former_cluster::replace(data_dir).map_err(|error| {
+        former = former_cluster::replace(data_dir).map_err(|error| {
             let why = go_file_reason(&error);
             format!("cannot move the former raft log within {}: {why}. Repeat the command", data_dir.display())
-        })?);
+        })?;
     } else {
         exchange(&Folder::new(data_dir), configuration, token)?;
     }

@@ -4,15 +4,16 @@
 //! whole CA rotation looks the same, and can also do without its log. Such a server enrolls in a staging folder, so a
 //! refusal changes nothing. It then joins as an empty server, with a new node ID.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use lictor_core::api::enrollment::Fingerprint;
 use lictor_core::recovery::bootstrap;
 use lictor_core::{keyring, state_file, wal};
 use lictor_runtime::identity::Folder;
+
+use crate::aside;
 
 /// The state files that do not depend on the cluster's log. The folders of local services and checks stay too.
 const KEPT_STATE: [&str; 2] = ["tokens", "more-tokens"];
@@ -33,59 +34,27 @@ pub(super) fn is_present(data_dir: &Path, pin: Fingerprint) -> bool {
     was_interrupted || (has_data && has_other_authorities)
 }
 
-/// Moves the former cluster's files into a new folder, installs the staged identity, and returns that folder.
+/// Moves the former cluster's files aside, installs the staged identity, and returns the folders with those files.
 ///
 /// The former identity goes first and the new one comes last, so the agent cannot start in between.
-pub(super) fn replace(data_dir: &Path) -> io::Result<PathBuf> {
-    let aside = create_aside(data_dir)?;
+pub(super) fn replace(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let identity = Folder::new(data_dir);
-    move_if_present(identity.path(), Folder::new(&aside).path())?;
-    sync(data_dir)?;
-
-    for name in [wal::DIRECTORY, keyring::FOLDER, "node-id"] {
-        move_if_present(&data_dir.join(name), &aside.join(name))?;
-    }
+    let identity_name = identity.path().file_name().expect("the identity is a folder in the data directory");
+    let mut names = vec![PathBuf::from(identity_name)];
+    names.extend([wal::DIRECTORY, keyring::FOLDER, "node-id"].map(PathBuf::from));
     let state = data_dir.join(state_file::FOLDER);
     if state.exists() {
-        let former_state = aside.join(state_file::FOLDER);
-        fs::create_dir(&former_state)?;
-        for entry in fs::read_dir(&state)?.collect::<io::Result<Vec<_>>>()? {
+        for entry in fs::read_dir(&state)? {
+            let entry = entry?;
             let is_kept = entry.file_type()?.is_dir() || KEPT_STATE.iter().any(|name| entry.file_name() == *name);
             if !is_kept {
-                fs::rename(entry.path(), former_state.join(entry.file_name()))?;
+                names.push(Path::new(state_file::FOLDER).join(entry.file_name()));
             }
         }
-        sync(&former_state)?;
-        sync(&state)?;
     }
-    sync(&aside)?;
-    sync(data_dir)?;
+    let folders = aside::move_files(data_dir, &names)?;
 
     fs::rename(Folder::new(&staging(data_dir)).path(), identity.path())?;
-    sync(data_dir)?;
-    Ok(aside)
-}
-
-/// Creates `former-cluster-N`, with the first unused number.
-fn create_aside(data_dir: &Path) -> io::Result<PathBuf> {
-    let mut number = 1;
-    loop {
-        let path = data_dir.join(format!("former-cluster-{number}"));
-        match DirBuilder::new().mode(0o700).create(&path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            created => return created.map(|()| path),
-        }
-    }
-}
-
-fn move_if_present(from: &Path, to: &Path) -> io::Result<()> {
-    if from.exists() { fs::rename(from, to) } else { Ok(()) }
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    match File::open(directory)?.sync_all() {
-        // Some file systems cannot sync a directory.
-        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => Ok(()),
-        synced => synced,
-    }
+    aside::sync(data_dir)?;
+    Ok(folders)
 }

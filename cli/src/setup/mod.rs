@@ -8,5 +8,5 @@ mod former_cluster;
 pub(crate) mod init;
 mod instructions;
 mod options;
-mod owner;
+pub(crate) mod owner;
 mod transaction;

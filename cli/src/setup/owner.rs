@@ -12,7 +12,7 @@ const PACKAGE_USER: &str = "lictor";
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Owner {
+pub(crate) struct Owner {
     pub(super) user: u32,
     pub(super) group: u32,
 }
@@ -24,12 +24,18 @@ impl Owner {
         if !geteuid().is_root() {
             return None;
         }
-        if let Some(found) = data_dir.metadata().ok().filter(|found| found.uid() != 0) {
-            return Some(Self { user: found.uid(), group: found.gid() });
+        if let Some(owner) = Self::of_data_dir(data_dir) {
+            return Some(owner);
         }
         let is_packaged = config_dir == Path::new(PACKAGE_CONFIG_DIR) || data_dir == Path::new(PACKAGE_DATA_DIR);
         let user = User::from_name(PACKAGE_USER).ok().flatten().filter(|_| is_packaged)?;
         Some(Self { user: user.uid.as_raw(), group: user.gid.as_raw() })
+    }
+
+    /// Returns the owner of an existing data directory, if root runs this command and another user owns the directory.
+    pub(crate) fn of_data_dir(data_dir: &Path) -> Option<Self> {
+        let found = data_dir.metadata().ok().filter(|found| geteuid().is_root() && found.uid() != 0)?;
+        Some(Self { user: found.uid(), group: found.gid() })
     }
 
     /// Returns the user who has started this command through `sudo`.
@@ -43,7 +49,7 @@ impl Owner {
     ///
     /// Files in the data directory thus have the right owner from the start. Changing their owner afterwards would let the
     /// agent's user redirect root with a symbolic link.
-    pub(super) fn impersonate<T>(self, work: impl FnOnce() -> T) -> Result<T, String> {
+    pub(crate) fn impersonate<T>(self, work: impl FnOnce() -> T) -> Result<T, String> {
         let own_group = getegid();
         let switched = setegid(Gid::from_raw(self.group)).and_then(|()| seteuid(Uid::from_raw(self.user)));
         let result = switched.map(|()| work());

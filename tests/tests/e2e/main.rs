@@ -87,6 +87,7 @@ mod script_users;
 mod secrets;
 mod security_page;
 mod service_update;
+mod set_aside;
 mod settings;
 mod setup;
 mod start_page;

@@ -39,17 +39,14 @@ fn set_colors(site: &mut Site, color: &str) {
     site.set_color(SECONDARY, color);
 }
 
-/// Starts the primary's servers after only the `rm` of `replace_log`, and asserts that no other agent uses the empty
-/// cluster. Stops the servers again.
-fn forget_bootstrap(site: &mut Site, replace_log: &[Step]) {
-    let mut commands = replace_log.iter().flat_map(|step| &step.commands);
-    let (remove, _) = commands.find(|(command, _)| command.starts_with("rm ")).expect("the page removes the log");
+/// Starts the primary's servers after their logs were set aside, and asserts that no other agent uses the empty cluster.
+/// Stops the servers again.
+fn forget_bootstrap(site: &mut Site) {
     // The client agent still considers the old servers alive, so its periodic state exchange could give their ID to the
     // new ones. The page warns of that race.
     site.client(PRIMARY).must("kill -STOP $agent");
     let servers = &mut site.datacenters[PRIMARY].machines[SERVERS];
     for server in &mut *servers {
-        server.must(remove);
         server.must("test ! -e var/lib/lictor/agent/members && systemctl start lictor");
     }
     servers.iter_mut().for_each(|server| server.must("lictor ready -wait=2m"));
@@ -74,7 +71,7 @@ fn upgrade_is_rolled_back_before_and_after_the_activation() {
     let [check_versions, prepare] = blocks("upgrading.md", "# Upgrading");
     let [postpone, check_postponed] = blocks("upgrading.md", "### Postponing the activation");
     let [restart] = blocks("upgrading.md", "### Before the activation");
-    let [stop, replace_log, start] = blocks("upgrading.md", "### After the activation");
+    let [stop, bootstrap, start] = blocks("upgrading.md", "### After the activation");
     let new = binary::lictor();
     let mut site = Site::start(&old, 2);
 
@@ -100,9 +97,15 @@ fn upgrade_is_rolled_back_before_and_after_the_activation() {
         site.install(datacenter, &old);
         site.copy_to_servers(datacenter, "before-upgrade.snap");
         if datacenter == PRIMARY {
-            forget_bootstrap(&mut site, &replace_log);
+            forget_bootstrap(&mut site);
+            // The page's remedy for a server that has started too early.
+            site.install(datacenter, new);
+            for server in &mut site.datacenters[datacenter].machines[SERVERS] {
+                server.must("lictor operator set-aside -data-dir=/var/lib/lictor");
+            }
+            site.install(datacenter, &old);
         }
-        site.follow(datacenter, &replace_log);
+        site.follow(datacenter, &bootstrap);
         site.follow(datacenter, &start);
     }
     wait_for_protocol(&site, LATEST.protocol);
