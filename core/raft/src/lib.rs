@@ -597,6 +597,7 @@ impl Raft {
 
     /// Returns the position of the last applied entry.
     #[must_use]
+    #[inline]
     pub fn applied(&self) -> Position {
         let index = self.log.applied();
         let term = self.log.term(index);

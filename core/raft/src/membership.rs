@@ -60,6 +60,7 @@ impl Membership {
 
     /// Returns the index of the latest configuration entry, or 0 if there is none.
     #[must_use]
+    #[inline]
     pub fn latest_index(&self) -> Index {
         self.history.last().map_or(Index(0), |logged| logged.index)
     }

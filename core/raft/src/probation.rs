@@ -81,6 +81,7 @@ impl Raft {
     /// empty has the state once it has applied all entries that were committed when it first heard from a leader. A
     /// founder's snapshot counts only once the founding is durable, because a later attempt may use another one.
     #[must_use]
+    #[inline]
     pub fn has_state(&self) -> bool {
         self.probation.is_none() && !self.is_founding() && self.log.applied() >= self.first_commit.max(Index(1))
     }

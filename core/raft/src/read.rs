@@ -164,6 +164,7 @@ impl Raft {
     /// is not enough, though. The preceding entries may hold writes that earlier leaders acknowledged, and a read in
     /// the same batch would miss those writes until they are applied.
     #[must_use]
+    #[inline]
     pub fn confirmed_round(&self) -> Option<Round> {
         match &self.role {
             Role::Leader(leader) if self.log.applied() >= leader.reads_from => Some(leader.rounds.confirmed),
