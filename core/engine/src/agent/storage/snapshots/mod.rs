@@ -143,7 +143,7 @@ impl Snapshots {
 
     /// Returns the number of clones of the store that are being written or sent.
     fn clones(&self) -> usize {
-        usize::from(self.own.is_some()) + self.senders.len() + self.downloads.len()
+        usize::from(self.own.is_some()) + self.senders.len() + self.downloads.stores()
     }
 
     /// Returns an estimate of how much more memory the store needs because of its clones. A clone shares all data with
@@ -295,7 +295,11 @@ impl Snapshots {
             let timeout = cx.config.raft.election_timeout * FORGET_AFTER;
             self.obsolete.extend(self.senders.retain_wanted(raft, timeout));
         }
+
         // A finished download holds no clone, but still expires.
+        if self.downloads.is_empty() {
+            return;
+        }
         self.obsolete.extend(self.downloads.drop_idle(cx.now));
         if raft.is_leader() {
             self.obsolete.extend(self.downloads.drop_earlier_terms(raft.term));
@@ -383,17 +387,19 @@ impl Snapshots {
         // Wait until the log exists on disk. Recovery rejects a snapshot without a log, because the log holds this
         // server's votes.
         let has_log = raft.persisted_seq > WriteSeq(0);
-        let is_writing = cx.file_tasks.own_snapshot_len() > 0;
-        let is_free = has_log && self.own.is_none() && self.receiver.is_none() && !is_writing;
+        let is_free = has_log && self.own.is_none() && self.receiver.is_none();
+        let is_writing = || cx.file_tasks.own_snapshot_len() > 0;
         let is_due = self.growth.is_due(options, last_bytes, store.has_history())
             || self.growth.may_have_shrunk(options) && self.growth.has_shrunk(options, store.stored_bytes())
             || (is_early || self.failed == Some(Failed::Own)) && self.growth.entries > 0;
-        if is_free && is_due && self.pause_until <= cx.now {
+        if is_free && is_due && self.pause_until <= cx.now && !is_writing() {
             let growth = std::mem::take(&mut self.growth);
             self.own = Some(OwnSnapshot::new(&meta(), store.clone(), options.piece_bytes, growth));
         }
+
+        let Some(own) = &mut self.own else { return };
         while cx.file_tasks.own_snapshot_len() < MAX_PENDING_CHUNKS {
-            let Some(ops) = self.own.as_mut().and_then(OwnSnapshot::next_ops) else { return };
+            let Some(ops) = own.next_ops() else { return };
             change(cx, SnapshotTask::OwnChunk, ops);
         }
     }

@@ -83,7 +83,7 @@ impl Downloads {
         newcomer: Option<Downloader>,
         is_live: impl Fn(PeerId) -> bool,
     ) -> Option<Store> {
-        if self.len() < MAX_DOWNLOADS {
+        if self.stores() < MAX_DOWNLOADS {
             return None;
         }
         let has_restarted = |old: Downloader| newcomer.is_some_and(|new| new.peer == old.peer && new.run != old.run);
@@ -155,8 +155,17 @@ impl Downloads {
         self.by_id.get_mut(&id).filter(|download| download.encoder.is_finished())?.take_store()
     }
 
+    /// Returns whether there is no download, not even a finished one.
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
     /// Returns the number of downloads that hold a store.
-    pub(super) fn len(&self) -> usize {
+    #[inline]
+    pub(super) fn stores(&self) -> usize {
+        if self.is_empty() {
+            return 0;
+        }
         self.by_id.values().filter(|download| download.has_store).count()
     }
 
