@@ -121,9 +121,12 @@ impl Tokens {
         let grants = row.token.details.iter().map(|details| &details.grants);
         let roles = grants.clone().flat_map(|grants| &grants.roles).filter_map(|link| self.roles.get(link.id));
         let links = grants.chain(roles.clone().map(|role| &role.record.grants)).flat_map(|grants| &grants.policies);
-        // Several roles may share a policy. Count each policy once.
-        let mut seen = BTreeSet::new();
-        let ids: Vec<_> = links.map(|link| link.id).filter(|id| seen.insert(*id)).collect();
+        let mut ids: Vec<_> = links.map(|link| link.id).collect();
+        if ids.len() > 1 {
+            // Several roles may share a policy. Count each policy once.
+            let mut seen = BTreeSet::new();
+            ids.retain(|id| seen.insert(*id));
+        }
         let of_policies = ids.into_iter().filter_map(|id| self.policies.get(id)).flat_map(|policy| policy.rules.iter());
         row.rules.iter().chain(roles.flat_map(|role| role.rules.iter())).chain(of_policies)
     }
@@ -138,10 +141,12 @@ impl Tokens {
         if !row.token.details.as_ref().and_then(|details| details.local_to.as_deref()).is_none_or(is_here) {
             return Err(Error::UnknownToken);
         }
-        let rules = self.rules_of(row).filter(|rules| rules.applies_in(scope.datacenter));
-        let authority = if allow_everything(rules.clone()) {
+
+        // Every request takes this path, so the policies and roles are looked up only once.
+        let rules: Vec<_> = self.rules_of(row).filter(|rules| rules.applies_in(scope.datacenter)).collect();
+        let authority = if allow_everything(rules.iter().copied()) {
             Authority::everything()
-        } else if let Some(policies) = rules.map(|rules| rules.policy.clone()).collect() {
+        } else if let Some(policies) = rules.into_iter().map(|rules| rules.policy.clone()).collect() {
             Authority::combined(policies, scope.allows_by_default)
         } else {
             Authority::combined(Vec::new(), false)
