@@ -1,12 +1,11 @@
 //! The TLS handshake for connections to the HTTPS port.
 
-use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
 use lictor_http::listener::{BoxedStream, Handshake, Secured};
 use lictor_runtime::tls::{self, Acceptor};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::timeout;
 
 /// The timeout for the first byte of a connection.
@@ -20,11 +19,12 @@ pub(crate) fn handshake(acceptor: Acceptor) -> Handshake {
     Arc::new(move |stream| Box::pin(secure(acceptor.clone(), stream)))
 }
 
-async fn secure(acceptor: Acceptor, mut stream: BoxedStream) -> Secured {
-    let mut first = [0];
-    match timeout(FIRST_BYTE_TIMEOUT, stream.read(&mut first)).await {
-        Ok(Ok(1)) if first[0] == tls::HELLO => {}
-        Ok(Ok(1)) => {
+async fn secure(acceptor: Acceptor, stream: BoxedStream) -> Secured {
+    // The buffer holds only the first byte. All later reads are larger, and bypass it.
+    let mut stream = BufReader::with_capacity(1, stream);
+    match timeout(FIRST_BYTE_TIMEOUT, stream.fill_buf()).await {
+        Ok(Ok([tls::HELLO])) => {}
+        Ok(Ok([_])) => {
             // Ignore a write error, because the client may have disconnected.
             let _ = stream.write_all(PLAIN_TEXT).await;
             tls::close_after_refusal(stream).await;
@@ -33,7 +33,5 @@ async fn secure(acceptor: Acceptor, mut stream: BoxedStream) -> Secured {
         // A port scan or a TCP health check sends no data, so this is not an error.
         _ => return Ok(None),
     }
-    let (reader, writer) = tokio::io::split(stream);
-    let stream = tokio::io::join(Cursor::new(first).chain(reader), writer);
     Ok(Some(Box::new(acceptor.accept(stream).await?)))
 }
