@@ -21,6 +21,9 @@ const LISTED_ERRORS: usize = 64;
 /// The maximum length of a key in the path of a value. The path is repeated for each value below the key.
 const PATH_KEY_BYTES: usize = 256;
 
+/// The initial capacity for the names that a parser asks for. It suffices for an operation of a transaction.
+const ASKED_BYTES: usize = 128;
+
 /// Decodes an object with `read`, treating `null` as an empty object. The error lists every value that has the wrong
 /// type.
 pub(crate) fn object<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> Result<T, String> {
@@ -141,7 +144,8 @@ pub(crate) struct Fields<'v> {
 
 impl<'v> Fields<'v> {
     fn new(map: &'v Map<String, Value>, path: String, written: String, errors: &'v DecodeErrors) -> Self {
-        Self { map, path, written, errors, asked: RefCell::default(), is_lenient: Cell::new(false) }
+        let asked = RefCell::new(String::with_capacity(ASKED_BYTES));
+        Self { map, path, written, errors, asked, is_lenient: Cell::new(false) }
     }
 
     /// Runs a parser on this object, and records an error if the parser would drop a field.
@@ -189,6 +193,8 @@ impl Fields<'_> {
     pub(crate) fn text_of(&self, wanted: &str, name: &str) -> String {
         match self.value(name) {
             None => String::new(),
+            // Only an error needs the path.
+            Some(Value::String(text)) => text.clone(),
             Some(value) => self.as_text(value, wanted, &self.path_of(name)),
         }
     }
@@ -207,16 +213,15 @@ impl Fields<'_> {
     /// Reads an unsigned integer, truncating any fraction. Returns 0 if the field is absent.
     pub(crate) fn unsigned(&self, name: &str) -> u64 {
         let Some(value) = self.value(name) else { return 0 };
-        let path = self.path_of(name);
         match (value.as_u64(), value.as_f64()) {
             (Some(number), _) => number,
             (None, Some(float)) if float < 0.0 => {
-                self.errors.add(format!("cannot parse '{path}', {float:.6} overflows uint"));
+                self.errors.add(format!("cannot parse '{}', {float:.6} overflows uint", self.path_of(name)));
                 0
             }
             (None, Some(float)) => float as u64,
             (None, None) => {
-                self.wrong_type(value, "uint64", &path);
+                self.wrong_type(value, "uint64", &self.path_of(name));
                 0
             }
         }
@@ -284,8 +289,8 @@ impl Fields<'_> {
 
     /// Reads an object, or returns `None` if the field is absent.
     pub(crate) fn object<T>(&self, name: &str, read: impl FnOnce(&Fields<'_>) -> T) -> Option<T> {
-        let path = (self.path_of(name), self.written_path_of(name));
-        self.value(name).and_then(|value| self.as_object(value, path, read))
+        let value = self.value(name)?;
+        self.as_object(value, (self.path_of(name), self.written_path_of(name)), read)
     }
 
     /// Reads a map of objects, skipping `null` values.
@@ -300,8 +305,8 @@ impl Fields<'_> {
 
     /// Reads a list of objects, skipping `null` elements.
     pub(crate) fn objects<T>(&self, name: &str, read: impl Fn(&Fields<'_>) -> T) -> Vec<T> {
-        let (path, written) = (self.path_of(name), self.written_path_of(name));
         let Some(value) = self.value(name) else { return Vec::new() };
+        let (path, written) = (self.path_of(name), self.written_path_of(name));
         let elements = self.elements(value, &path).iter().enumerate().filter(|(_, value)| !value.is_null());
         let paths = |at: usize| (format!("{path}[{at}]"), format!("{written}[{at}]"));
         elements.filter_map(|(at, value)| self.as_object(value, paths(at), &read)).collect()
@@ -315,11 +320,11 @@ impl Fields<'_> {
 
     fn written_path_of(&self, name: &str) -> String {
         let key = entry(self.map, name).map_or(name, |(key, _)| in_path(key));
-        if self.written.is_empty() { key.to_owned() } else { format!("{}: {key}", self.written) }
+        if self.written.is_empty() { key.to_owned() } else { [self.written.as_str(), ": ", key].concat() }
     }
 
     fn path_of(&self, name: &str) -> String {
-        if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
+        if self.path.is_empty() { name.to_owned() } else { [self.path.as_str(), ".", name].concat() }
     }
 
     fn as_object<T>(
@@ -384,7 +389,8 @@ pub(crate) fn entry<'m>(map: &'m Map<String, Value>, name: &str) -> Option<(&'m 
 /// Returns whether `key` differs from a field's name only in case and underscores.
 fn is_spelling_of(key: &str, name: &str) -> bool {
     let letters = key.bytes().filter(|byte| *byte != b'_');
-    letters.map(|byte| byte.to_ascii_lowercase()).eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
+    key.len() >= name.len()
+        && letters.map(|byte| byte.to_ascii_lowercase()).eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
 }
 
 /// Returns the part of a key that a path shows.

@@ -17,7 +17,7 @@ pub(super) fn find(object: &Map<String, Value>, asked: &str, path: &str) -> Opti
         let place = || format!("{:?}{}{path}", in_path(key), if path.is_empty() { "" } else { " in " });
         if let Some(name) = names().find(|name| is_spelling_of(key, name)) {
             let (used_key, used_value) = entry(object, name)?;
-            return (used_value != value).then(|| {
+            return (used_key != key && used_value != value).then(|| {
                 format!("json: the field {} contradicts {:?}: remove one of them", place(), in_path(used_key))
             });
         }
