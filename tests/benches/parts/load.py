@@ -29,6 +29,22 @@ request = function()
   return heads[n] .. string.format("%%.0f", serial)
 end
 """
+# wrk has no warm-up, so this addition to a script prints the rate of the requests that follow one.
+WARM_UP = """
+local ffi = require("ffi")
+ffi.cdef("int clock_gettime(int clock, long *time);")
+local time, next_request, first, thread = ffi.new("long[2]"), request
+counted, elapsed = 0, 0
+setup = function(created) thread = created end
+request = function()
+  ffi.C.clock_gettime(1, time)
+  local now = tonumber(time[0]) + tonumber(time[1]) / 1e9
+  first = first or now + %d
+  if now > first then counted, elapsed = counted + 1, now - first end
+  return next_request()
+end
+done = function() print(string.format("Warm/sec: %%f", thread:get("counted") / math.max(thread:get("elapsed"), 1e-9))) end
+"""
 MILLISECONDS = {"us": 0.001, "ms": 1, "s": 1000}
 
 
@@ -47,7 +63,8 @@ def wrk(url, connections, seconds, *flags, before=(), arguments=()):
     if "Non-2xx" in output or "Socket errors" in output:
         sys.exit(f"requests have failed:\n{output}")
     latencies = (re.search(rf" {share}%\s+([\d.]+)(\w+)", output) for share in (50, 99))
-    return Figures(float(re.search(r"Requests/sec:\s*([\d.]+)", output)[1]), *(float(it[1]) * MILLISECONDS[it[2]] for it in latencies))
+    rate = re.search(r"Warm/sec: ([\d.]+)", output) or re.search(r"Requests/sec:\s*([\d.]+)", output)
+    return Figures(float(rate[1]), *(float(it[1]) * MILLISECONDS[it[2]] for it in latencies))
 
 
 def serial() -> int:
@@ -60,12 +77,13 @@ def new_value() -> bytes:
     return f"{VALUE[:-SERIAL_DIGITS]}{serial()}".encode()
 
 
-def puts(prefix, connections, seconds, body=VALUE, before=(), keys=10_000, flags=()):
+def puts(prefix, connections, seconds, body=VALUE, before=(), keys=10_000, flags=(), warm_up=0):
     """Writes a new value to the keys whose URLs begin with a prefix, one after the other."""
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
         script.write(PUTS % {"keys": keys, "serial": serial(), "body": body, "digits": SERIAL_DIGITS})
+        script.write(WARM_UP % warm_up if warm_up else "")
         script.flush()
-        return wrk(prefix, connections, seconds, "-s", script.name, *flags, before=before)
+        return wrk(prefix, connections, warm_up + seconds, "-s", script.name, *flags, before=before)
 
 
 def put_all(program, count, request, connections=64):

@@ -6,6 +6,7 @@ such agent, so those rows repeat the figures of its leader. A time is the proces
 """
 
 import argparse
+import concurrent.futures
 import dataclasses
 import functools
 import json
@@ -22,6 +23,8 @@ from .programs import ADDRESSES, Program, Site, etcd_leader_first, need, until
 from .requests import CONSUL_API, etcd_v3, layouts, per_second
 
 IN_FLIGHT = 64
+# The seconds of load before each measurement. The 64 TLS handshakes alone can take half a second.
+WARM_UP = 1
 PREFIX = "bench/"
 LEADER, FOLLOWER, CLIENT_AGENT = "leader", "follower", "client agent"
 # The agents that receive each kind of request, by the number of servers.
@@ -32,6 +35,8 @@ ROWS: dict[int, dict[str, tuple[str, ...]]] = {
 
 # The programs of a cluster, by their role.
 Cluster = dict[str, Program]
+# Sends requests for the given seconds, after the given seconds of warm-up.
+Load = Callable[[int, int], load.Figures]
 
 
 def command(site: Site, *words: object) -> str:
@@ -177,25 +182,30 @@ class Sample:
     microseconds: float
 
 
-def measure(cluster: Cluster, send: Callable[[int], load.Figures], seconds: int) -> Sample:
+def measure(cluster: Cluster, send: Load, seconds: int) -> Sample:
     def processor_time() -> float:
         # These are the IDs of the processes' CPU clocks, which are far more precise than /proc.
         return sum(time.clock_gettime(~program.process.pid << 3 | 2) for program in cluster.values())
 
-    before = processor_time()
-    rate = send(seconds).rate
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        sending = pool.submit(send, seconds, WARM_UP)
+        time.sleep(WARM_UP)
+        before = processor_time()
+        time.sleep(seconds)
+        used = processor_time() - before
+        rate = sending.result().rate
     if not rate:
         sys.exit(f"no request was answered within {seconds} s: raise --seconds, or use an idle machine")
-    return Sample(rate, (processor_time() - before) / (rate * seconds) * 1e6)
+    return Sample(rate, used / (rate * seconds) * 1e6)
 
 
-def lictor_load(agent: Program, request: str) -> Callable[[int], load.Figures]:
+def lictor_load(agent: Program, request: str) -> Load:
     if request == "PUT":
         return functools.partial(h2load.http_put, agent, IN_FLIGHT)
     return functools.partial(h2load.http_get, agent, CONSUL_API[2][request], IN_FLIGHT)
 
 
-def etcd_load(server: Program, request: str, layout: tuple[int, int]) -> Callable[[int], load.Figures]:
+def etcd_load(server: Program, request: str, layout: tuple[int, int]) -> Load:
     if request == "PUT":
         return functools.partial(h2load.grpc_put, server, *layout)
     return functools.partial(h2load.grpc_range, server, False, *layout)
@@ -212,7 +222,7 @@ def cells(samples: list[Sample]) -> list[str]:
 def compare(builds: list[Cluster], etcd: Cluster, request: str, roles: list[str], options: argparse.Namespace) -> dict[str, list[str]]:
     """Measures one kind of request at each of the roles, and returns the cells of their rows."""
     etcd_roles = {role: LEADER if role == CLIENT_AGENT else role for role in roles} if etcd else {}
-    loads: dict[object, tuple[Cluster, Callable[[int], load.Figures]]] = {}
+    loads: dict[object, tuple[Cluster, Load]] = {}
     for role in roles:
         for at, cluster in enumerate(builds):
             loads[role, at] = (cluster, lictor_load(cluster[role], request))
