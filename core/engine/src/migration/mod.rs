@@ -81,7 +81,7 @@ pub enum Refusal {
     /// Consul has used the directory since the import.
     #[error(
         "Consul has run on this directory since Lictor imported it, so Lictor's state may be outdated. To migrate \
-         again, remove Lictor's files (agent/, raft/wal-* and raft/snapshot-*) and follow {GUIDE}. To continue with \
+         again, run `lictor operator set-aside -undo-migration` and follow {GUIDE}. To continue with \
          Lictor's state and ignore Consul's changes, remove {LAST_RUN}"
     )]
     ConsulRanAgain,

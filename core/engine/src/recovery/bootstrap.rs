@@ -57,7 +57,7 @@ pub enum Refusal<E> {
     /// The server has a log, or has promised to found a cluster.
     #[error(
         "the server already belongs to a Lictor cluster. To replace that cluster's data, use `lictor snapshot \
-         restore`. To start over, move agent/, raft/wal-*, raft/snapshot-* and any lictor-import away on every server"
+         restore`. To start over, run `lictor operator set-aside` on every server"
     )]
     HasCluster,
     /// The snapshot's index or [`Options::min_index`] leaves no space for later writes.
