@@ -64,6 +64,12 @@ fn build(profile: &Path) {
     let mut build = Command::new(cargo);
     // `--package` would select other features than the tests have, and compile the dependencies again.
     build.args(["build", "--quiet", "--bin", "lictor", "--profile", name]).arg("--target-dir").arg(target);
+    // Cargo describes the test's package in these variables. Build scripts such as ring's read them too, so the
+    // inherited values would make Cargo compile the engine again, here and in the next `cargo test`.
+    let describes_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(describes_package)) {
+        build.env_remove(name);
+    }
     let built = build.current_dir(workspace()).status().expect("cargo can be run");
     assert!(built.success(), "the binary under test could not be built");
 }
