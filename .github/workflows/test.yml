@@ -25,13 +25,14 @@ env:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: rustup update stable
       - run: cargo test --workspace --locked
+      - run: .ci/slow-tests
 
   advisories:
     runs-on: ubuntu-24.04

@@ -45,6 +45,7 @@ fn assert_deterministic(seed: u64, scenario: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scenarios_of_one_datacenter_are_deterministic() {
     let short = [(15, "kv"), (37, "members"), (24, "cluster"), (15, "locks"), (3, "exec"), (7, "acl")];
     let long = [(1, "kv"), (2, "members"), (1, "cluster"), (3, "locks"), (3, "exec"), (1, "acl")];
@@ -54,11 +55,13 @@ fn scenarios_of_one_datacenter_are_deterministic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn several_datacenters_are_deterministic() {
     assert_deterministic(sweep(34, 3), "wan");
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_is_independent_of_threads_and_event_log() {
     let plan = plan_of(sweep(29, 1), "kv");
     let alone = Simulation::new(plan.clone()).with_event_log(true).run();
@@ -86,6 +89,7 @@ fn plan_survives_a_json_round_trip() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swarm_ends_at_the_last_seed_or_when_its_condition_holds() {
     let plan = |seed| Ok(Plan::draw(seed, "kv"));
     let first = sweep(86, 7);

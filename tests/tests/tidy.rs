@@ -532,6 +532,24 @@ fn ci_script_runs_the_readme_commands() {
     assert!(script.contains(".ci/readme"), ".ci/run does not run README's first command");
 }
 
+#[test]
+fn ci_script_runs_the_tests_that_readmes_command_omits() {
+    let read = |path: &Path| fs::read_to_string(path).expect("a file of the repository");
+    assert!(read(&root().join(".ci/run")).contains("\" .ci/slow-tests\n"), ".ci/run does not run the slow tests");
+    let script = read(&root().join(".ci/slow-tests"));
+    for manifest in files(&root(), "toml").into_iter().filter(|file| file.ends_with("Cargo.toml")) {
+        let text = read(&manifest);
+        let library = text.split("\n[").find(|table| table.starts_with("lib]")).unwrap_or_default();
+        let source = manifest.with_file_name("src");
+        let is_omitted = library.contains("\ntest = false") && source.exists();
+        if is_omitted && rust_files(&source).iter().any(|file| read(file).contains("#[test]")) {
+            let name = text.lines().find_map(|line| line.strip_prefix("name = ")).expect("a package's name");
+            let selection = format!("-p {} ", name.trim_matches('"'));
+            assert!(script.contains(&selection), "nothing runs the unit tests of {name}");
+        }
+    }
+}
+
 /// Returns the text of a Markdown page without code blocks and inline code.
 fn prose(page: &str) -> String {
     let outside = page.split("\n```").step_by(2);

@@ -87,11 +87,13 @@ fn assert_outages(runs: &[Figures], expected: std::ops::Range<f64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash() {
     assert_outages(&compare(3, json!({ "crash": "leader" })), 0.5..5.0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_cut_of_a_follower_costs_its_lock_but_no_outage() {
     let runs = compare(3, json!({ "power_cut": "follower" }));
     assert_outages(&runs, 0.0..RESOLUTION);
@@ -99,21 +101,25 @@ fn power_cut_of_a_follower_costs_its_lock_but_no_outage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pause() {
     assert_outages(&compare(3, json!({ "pause": "leader" })), 0.5..5.0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn isolation() {
     assert_outages(&compare(3, json!({ "isolate": "leader" })), 0.5..5.0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn partition_without_a_majority() {
     assert_outages(&compare(4, json!({ "partition": ["n1", "n2"] })), 1.9..60.0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_loss() {
     // Each host restarts at a random time within `for`.
     let runs = compare(3, json!({ "power_loss": true, "for": "100ms" }));
@@ -121,16 +127,19 @@ fn power_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn weather() {
     compare(3, json!({ "weather": { "loss": "1%" } }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_disk() {
     assert_outages(&compare(3, json!({ "full_disk": "follower" })), 0.0..RESOLUTION);
 }
 
 #[test]
+#[ignore = "slow"]
 fn graceful_restart() {
     assert_outages(&compare(3, json!({ "graceful_restart": "leader" })), 0.0..0.5);
 }

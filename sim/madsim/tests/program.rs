@@ -57,6 +57,7 @@ impl Workspace {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_plan_passes_with_all_of_its_faults() {
     let result = Workspace::new().run_json(&["run", "--plan", FIRST_PLAN], 0);
     assert_eq!((&result["verdict"], &result["faults"]), (&json!("passed"), &json!(4)), "{result}");
@@ -65,6 +66,7 @@ fn first_plan_passes_with_all_of_its_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_processes_give_the_same_trace_with_every_feature_and_another_seed_does_not() {
     let workspace = Workspace::new();
     let plan = json!({
@@ -81,6 +83,7 @@ fn two_processes_give_the_same_trace_with_every_feature_and_another_seed_does_no
 }
 
 #[test]
+#[ignore = "slow"]
 fn drawn_seeds_pass() {
     let (scenario, seeds) = sweep(("locks", "0..2"), ("mixed", "0..6"));
     let (out, _) =
@@ -98,6 +101,7 @@ fn documented_rules() -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn drawn_seeds_check_every_documented_rule() {
     // These seeds draw small clusters, and together suffice. An edit to the agent shifts the runs, so spares follow.
     const CHOSEN: [u64; 6] = [14_001_105, 14_001_237, 14_001_352, 14_001_056, 14_001_262, 14_001_334];
@@ -121,6 +125,7 @@ fn drawn_seeds_check_every_documented_rule() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_give_up_only_if_the_plan_says_so() {
     let workspace = Workspace::new();
     let gives_up = |driver: Value| {
@@ -179,6 +184,7 @@ fn write_waits_for_a_round_trip_between_zones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn isolated_zone_stays_connected_inside() {
     let workspace = Workspace::new();
     let plan = json!({

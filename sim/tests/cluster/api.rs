@@ -19,6 +19,7 @@ fn acknowledged_write_survives_a_power_loss_of_all_servers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn minority_has_no_leader_until_the_partition_heals() {
     let mut cluster = Cluster::servers(3);
     cluster.partition(&[1], &[2, 3]);
@@ -53,6 +54,7 @@ fn call_to_a_killed_agent_gets_no_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn same_seed_sends_the_same_messages() {
     let messages = |seed| {
         let mut cluster = three_servers(seed);

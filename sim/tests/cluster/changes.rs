@@ -82,6 +82,7 @@ fn new_leader_merges_the_changes_that_its_journal_lacks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lagging_server_never_moves_a_stale_stream_back() {
     let mut cluster = cluster(4);
     let (leader, lagging) = (cluster.run_until_leader(), cluster.follower());
@@ -115,6 +116,7 @@ fn cursor_of_a_rebuilt_cluster_resets_the_stream() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cursor_survives_elections_and_snapshots() {
     let mut cluster = servers_with(10, 3, |config| config.snapshots.entries = 4);
     cluster.run(SECOND * 5);
@@ -130,6 +132,7 @@ fn cursor_survives_elections_and_snapshots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expiry_of_its_token_ends_a_blocked_stream() {
     const SECRET: &str = "5d1f3a52-7c0e-4b7a-9a43-0e6f2b8c9d11";
     let acl = Acl { datacenter: Some("dc1".to_owned()), master_token: Some("root".to_owned()), ..Acl::default() };

@@ -80,6 +80,7 @@ fn damaged(envelope: &Envelope, rng: &mut Rng) -> Option<Envelope> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn corrupted_messages_do_not_cause_a_panic() {
     let recorded = recorded();
     let mut read = 0;
@@ -99,6 +100,7 @@ fn corrupted_messages_do_not_cause_a_panic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unexpected_messages_do_not_cause_a_panic() {
     let recorded = recorded();
     let template = &recorded[0].1;

@@ -20,6 +20,7 @@ fn count(events: &[String], text: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ambush_strikes_at_a_marked_branch_as_often_as_planned() {
     let branch = "a leader steps down after losing contact with a quorum";
     let events = events(&format!(
@@ -33,6 +34,7 @@ fn ambush_strikes_at_a_marked_branch_as_often_as_planned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ambush_at_any_branch_strikes_once_at_a_branch_that_runs() {
     let events = events(
         r#"{ "at": "0s", "ambush": "any_branch", "blow": "stall", "for": "1ms" },
@@ -43,6 +45,7 @@ fn ambush_at_any_branch_strikes_once_at_a_branch_that_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ambush_without_its_event_is_reported_as_skipped() {
     let events = events(r#"{ "ambush": "a leader commits its own removal" }"#);
 
@@ -50,6 +53,7 @@ fn ambush_without_its_event_is_reported_as_skipped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relapse_follows_its_victim() {
     let events = events(r#"{ "relapse": "n2", "blow": "crash", "moment": "starts", "times": 2, "for": "100ms" }"#);
 
@@ -58,6 +62,7 @@ fn relapse_follows_its_victim() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_server_becomes_the_leader() {
     for host in ["n1", "n2"] {
         let events = events(&format!(
@@ -71,6 +76,7 @@ fn restarted_server_becomes_the_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rare_choice_is_made_often_also_after_a_restart() {
     let restart = r#"{ "at": "1s", "power_loss": true, "for": "1ms" },
         { "at": "2s", "ambush": "a reply arrives in chunks", "blow": "stall", "times": 5, "for": "1ms" }"#;

@@ -65,6 +65,7 @@ fn follow(page: &str, folder: &Path, adapt: fn(&str) -> String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn documented_debugging_session_matches_the_real_output() {
     let folder = checkout();
     follow(&fs::read_to_string(document("internals/failures.md")).unwrap(), folder.path(), str::to_owned);
@@ -72,6 +73,7 @@ fn documented_debugging_session_matches_the_real_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn simulator_guide_matches_the_real_output() {
     let page = fs::read_to_string(document("guide/simulator.md")).unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -94,6 +96,7 @@ fn simulator_guide_matches_the_real_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn log_respects_its_level_and_filters() {
     let folder = checkout();
     let run = |options: &str| {
@@ -123,6 +126,7 @@ fn log_respects_its_level_and_filters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalid_arguments_are_reported() {
     let folder = checkout();
     for (arguments, expected) in [
@@ -151,6 +155,7 @@ fn invalid_arguments_are_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
     let folder = checkout();
     let seeds = format!("{}..{}", quick_seed(), quick_seed() + 1);
@@ -167,6 +172,7 @@ fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_runs_every_nth_seed() {
     let folder = folder_with_quick_plan();
     let events = |options: &str| -> u64 {
@@ -191,6 +197,7 @@ fn swarm_ends_at_its_time_limit_or_its_last_seed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clock_within_the_drift_limit_passes_and_is_not_shrunk() {
     let folder = checkout();
     let plan = fs::read_to_string(folder.path().join("docs/plans/slow-clock.json")).unwrap();
@@ -201,6 +208,7 @@ fn clock_within_the_drift_limit_passes_and_is_not_shrunk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_save_each_failing_seed_exactly_once() {
     let folder = tempfile::tempdir().expect("there is room");
     let plan = json!({ "servers": 1, "clients": slow_writers(1), "duration": "3s", "recovery": "0s", "max_outage": "1s",

@@ -31,6 +31,7 @@ fn upgrade_completes_after_the_recovery_and_before_the_final_scripts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_that_is_down_until_the_faults_end_recovers_before_its_upgrade() {
     let events = events(&sized(
         r#"{ "upgrade": {}, "raft_multiplier": 1, "clients": 0, "duration": "10s",
@@ -44,6 +45,7 @@ fn agent_that_is_down_until_the_faults_end_recovers_before_its_upgrade() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn guests_of_mixed_recover_without_the_other_clients() {
     let events = events(
         r#"{ "scenario": "mixed", "servers": 1, "client_agents": 0, "clients": 1, "duration": "1s", "recovery": "47s",

@@ -62,6 +62,7 @@ fn json_of(folder: &TempDir, arguments: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_lasts_as_long_as_writes_cannot_succeed() {
     let pinned = json!([{ "host": "n3", "roams_percent": 0, "mix": { "watch": 0 } }]);
     let full_disks = json!({ "raft_multiplier": sweep(5, 1), "recovery": "2s",
@@ -82,6 +83,7 @@ fn outage_lasts_as_long_as_writes_cannot_succeed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_is_noticed_although_all_clients_also_watch() {
     let clients = vec![json!({ "mix": { "watch": 200 } }); 2];
     let plan = with(with(split(), "clients", json!(clients)), "max_outage", json!("3s"));
@@ -92,11 +94,13 @@ fn outage_is_noticed_although_all_clients_also_watch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_meets_its_bound() {
     impact(&with(plan_with(json!({ "isolate": "leader" })), "max_outage", json!("3s")));
 }
 
 #[test]
+#[ignore = "slow"]
 fn readers_have_failed_requests_but_no_outage() {
     let readers = json!([{ "mix": { "put": 0, "cas": 0, "delete": 0, "watch": 0 } }]);
     let impact = impact(&with(split(), "clients", readers));
@@ -104,6 +108,7 @@ fn readers_have_failed_requests_but_no_outage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expected_refusals_are_not_failures() {
     let impact = impact(&json!({ "scenario": "kv+acl", "servers": sweep(1, 3), "raft_multiplier": 1,
         "duration": "3s", "recovery": "0s" }));
@@ -125,6 +130,7 @@ fn every_failed_request_has_a_cause_and_a_line_in_the_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lock_is_lost_by_a_fault_and_abandoned_by_a_workload() {
     let ended = |seed: u64, mishaps: u64, faults: Value| {
         let client = json!({ "ttl_s": 10, "renews_percent": 30, "tie": "own", "mishaps_percent": mishaps,
@@ -142,6 +148,7 @@ fn lock_is_lost_by_a_fault_and_abandoned_by_a_workload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bound_covers_every_datacenter_and_isolation_is_a_fault() {
     let faults = json!([{ "isolate": "dc2" }, { "at": "4s", "crash": "n1.dc2", "for": "4s" }]);
     let plan = json!({ "datacenters": 2, "servers": 1, "client_agents": 0, "raft_multiplier": 1, "max_outage": "2s",
@@ -161,6 +168,7 @@ fn invalid_bound_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bound_survives_saving_and_shrinking() {
     let small = json!({ "servers": 2, "raft_multiplier": 5, "clients": slow_writers(1), "recovery": "1s",
         "faults": [{ "at": "2s", "crash": "n1", "for": "2s" }] });
@@ -181,6 +189,7 @@ fn bound_survives_saving_and_shrinking() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swarm_gives_the_median_and_the_worst_seed() {
     let small = json!({ "servers": 1, "duration": "4s", "recovery": "0s", "faults": [{ "crash": "n1" }] });
     let folder = folder_with(&sweep(small, split()));
@@ -218,6 +227,7 @@ fn interrupted_swarm_reports_without_waiting_for_its_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mixed_runs_first_and_the_other_scenarios_need_time_left() {
     let folder = tempfile::tempdir().unwrap();
     let result = json_of(&folder, "swarm --scenario all --mixed-percent 75 --for 1ns --jobs 1");

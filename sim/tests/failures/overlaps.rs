@@ -37,6 +37,7 @@ fn two_followers(fault: &str, seed: u64) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_fault_hits_the_other_follower() {
     for fault in ["crash", "power_cut", "pause", "stall", "isolate"] {
         for seed in 0..sweep(4, 30) {
@@ -47,6 +48,7 @@ fn second_fault_hits_the_other_follower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn saved_and_shrunk_plans_still_fail() {
     for seed in 0..sweep(4, 30) {
         let saved: Plan = parse(&two_followers("crash", seed)).to_json().parse().unwrap();
@@ -72,6 +74,7 @@ fn complete_plan_without_the_mark_keeps_the_earlier_rules() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_fault_never_ends_a_longer_one() {
     for (long, short, end) in [
         ("crash", json!({ "power_cut": "n2" }), "n2 restarts"),
@@ -93,6 +96,7 @@ fn short_fault_never_ends_a_longer_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fault_is_skipped_only_if_it_has_no_effect() {
     for (fault, length, is_skipped) in [
         ("crash", "1s", true),

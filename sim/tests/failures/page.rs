@@ -63,6 +63,7 @@ fn story_contains_the_failing_call_and_the_cited_call() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn page_of_a_long_run_is_small_and_says_what_it_omits() {
     let explanation = explain_with_log_lines(30_000);
     let page = explanation.page("lictor-sim run");
@@ -115,6 +116,7 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn page_of_a_passing_run_opens_on_the_faults() {
     let plan = r#"{ "raft_multiplier": 1, "faults": [{ "at": "6s", "crash": "leader", "for": "2s" }] }"#;
     let explanation = explain(&sized(plan, json!({ "clients": slow_writers(1), "recovery": "1s" })));
@@ -148,6 +150,7 @@ fn shapes(scene: &Value, class: &str) -> Vec<(u64, std::ops::RangeInclusive<u64>
 }
 
 #[test]
+#[ignore = "slow"]
 fn timeline_tells_an_outage_from_a_healthy_period() {
     let scene = scene_of(
         r#"{ "raft_multiplier": 1, "scenario": "locks", "duration": "6s", "recovery": "0s",
@@ -192,6 +195,7 @@ fn markup_is_escaped_in_the_page_and_the_picture() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lease_outlasts_a_partition_briefly_and_ends_with_a_crash() {
     let plan = r#"{ "raft_multiplier": 1, "clients": 0,
           "faults": [{ "at": "2s", "isolate": "leader" }, { "at": "5s", "crash": "leader" }] }"#;
@@ -203,6 +207,7 @@ fn lease_outlasts_a_partition_briefly_and_ends_with_a_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn page_shows_who_holds_each_lock() {
     let explanation = explain(&sized_locks());
     let events = &explanation.report().recording.events;

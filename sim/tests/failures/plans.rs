@@ -28,6 +28,7 @@ pub(crate) fn explain(plan: &str) -> Explanation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_plan_with_bom_and_crlf_runs_like_its_complete_form() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("short.json"), format!("\u{feff}{}\r\n", sized_locks().replace('\n', "\r\n")))
@@ -56,6 +57,7 @@ fn every_command_reports_the_location_of_a_plan_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn saved_plan_with_a_late_fault_runs_with_a_warning() {
     let folder = tempfile::tempdir().unwrap();
     let mut plan = sized_slow_clock();
@@ -70,6 +72,7 @@ fn saved_plan_with_a_late_fault_runs_with_a_warning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn broken_assumptions_are_reported_as_the_cause() {
     for (plan, expected) in [
         (
@@ -92,6 +95,7 @@ fn broken_assumptions_are_reported_as_the_cause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_call_is_logged_as_a_debug_dump() {
     for scenario in ["api+acl", "txn", "checks", "exec"] {
         let plan = format!(r#"{{ "scenario": "{scenario}", "servers": 1, "duration": "3s", "recovery": "0s" }}"#);
@@ -120,6 +124,7 @@ fn seeds_upgrade_from_the_floor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
     let plan =
         json!({ "upgrade": { "from": Protocol::NEWEST.0, "back_percent": 0 }, "clients": 0, "raft_multiplier": 1 });
@@ -131,6 +136,7 @@ fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn saved_plan_with_an_older_or_no_protocol_upgrades_from_the_floor() {
     let plan = sized(r#"{ "upgrade": {}, "duration": "2s", "clients": 0 }"#, json!({ "recovery": "1s" }));
     let mut plan: Plan = plan.parse().unwrap();
@@ -145,6 +151,7 @@ fn saved_plan_with_an_older_or_no_protocol_upgrades_from_the_floor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_of_lock_clients_are_not_reported_as_stale() {
     let short = json!({ "servers": 1, "client_agents": 0, "clients": 0, "duration": "2s", "recovery": "0s",
         "lockers": { "clients": [{ "tie": "own", "step_ms": [500, 1000] }] } });

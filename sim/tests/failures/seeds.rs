@@ -65,6 +65,7 @@ fn complete_plan_changes_only_in_the_seeds_of_its_datacenters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swarm_of_a_plan_consists_of_the_runs_with_its_seeds() {
     let folder = folder_with_crash();
     let events = |arguments: &str| -> u64 {
@@ -78,6 +79,7 @@ fn swarm_of_a_plan_consists_of_the_runs_with_its_seeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failing_seed_of_a_plan_is_shrunk_saved_and_replayed() {
     let folder = folder_with(FAILING);
     let (status, printed) = lictor_sim(folder.path(), "swarm --plan plan.json --seeds 3..5");
@@ -109,6 +111,7 @@ fn skipped_faults_are_reported_by_their_names_in_the_plan() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fresh_seeds_differ_and_can_be_repeated() {
     let folder = folder_with_crash();
     let fresh = || lictor_sim(folder.path(), "swarm --plan plan.json --fresh --for 0s --jobs 1").1;
@@ -119,6 +122,7 @@ fn fresh_seeds_differ_and_can_be_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn implied_scenario_is_pointed_out() {
     let folder = folder_with_crash();
     let seed = quick_seed();

@@ -69,6 +69,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: sweep(1, 6), rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn smallest_plan_fails_in_the_same_way(
         seed in 0..1_000_000_u64,
         scenario in prop::sample::select(&["kv", "members", "locks"][..sweep(1, 3)]),
@@ -87,6 +88,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn result_does_not_depend_on_the_number_of_jobs() {
     let plan = failing_plan(1, "kv", 300);
     let (alone, together) = (shrunk(&plan, 1, None), shrunk(&plan, 4, None));

@@ -50,6 +50,7 @@ fn saved_plan_stays_new_when_a_script_sets_old_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_plan_is_shrunk_to_the_current_spelling() {
     let folder = tempfile::tempdir().unwrap();
     let failing = r#"{ "duration": "3s", "recovery": "0s", "clients": 0, "raft_multiplier": 1,

@@ -37,6 +37,7 @@ fn plan_has_the_timings_of_an_agent_and_names_its_multiplier() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fault_that_never_strikes_is_no_pass_unless_it_is_optional() {
     // The first entry of each pair strikes, although the second has the same name.
     for (strikes, skipped) in [
@@ -62,6 +63,7 @@ fn fault_that_never_strikes_is_no_pass_unless_it_is_optional() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swarm_passes_if_a_fault_strikes_in_some_seed() {
     let folder = folder_with(&json!([{ "at": "3s", "crash": "leader" }, { "at": "3100ms", "graceful_restart": "n1" }]));
     let (status, result) = result(&folder, "swarm --plan plan.json --seeds 0..16");

@@ -32,6 +32,7 @@ fn count(report: &Report, text: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn write_waits_for_a_round_trip_between_zones() {
     let slowest = |rtt: &str| run(&json!({ "zone_rtt": rtt })).stats.impact().longest_outage.clone().unwrap().length;
     assert!(slowest("0s") < Duration::from_millis(40));
@@ -39,6 +40,7 @@ fn write_waits_for_a_round_trip_between_zones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fault_strikes_all_hosts_of_its_zone() {
     for (fault, text) in [
         ("crash", " crashes"),
@@ -53,6 +55,7 @@ fn fault_strikes_all_hosts_of_its_zone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn role_selects_a_zone_with_or_without_the_leader() {
     let crashed_leaders = |role: &str| {
         count(&run(&json!({ "faults": [{ "at": "4s", "crash": { "zone": role } }] })), "(the leader) crashes")
@@ -61,6 +64,7 @@ fn role_selects_a_zone_with_or_without_the_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn following_server_is_neither_the_leader_nor_a_client_agent() {
     let faults = json!([{ "at": "4s", "crash": "following_server" }, { "at": "4s", "crash": "following_server" }]);
     let report = run(&json!({ "faults": faults }));
@@ -69,6 +73,7 @@ fn following_server_is_neither_the_leader_nor_a_client_agent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn isolated_zone_stays_connected_inside() {
     let fields = json!({ "client_agents": 0, "zones": { "big": ["n1", "n2"], "small": ["n3"] }, "max_outage": "4s",
         "duration": "12s", "faults": [{ "at": "4s", "isolate": { "zone": "big" }, "for": "8s" }] });
@@ -78,6 +83,7 @@ fn isolated_zone_stays_connected_inside() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn saved_and_shrunk_plans_keep_the_zones_that_matter() {
     let fields = json!({ "client_agents": 0, "zones": { "eu-1": ["n1", "n2"], "us": ["n3"] }, "max_outage": "2s",
         "zone_rtt": { "us-eu-1": "90ms" }, "duration": "8s",
@@ -93,6 +99,7 @@ fn saved_and_shrunk_plans_keep_the_zones_that_matter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shrinking_removes_zones_that_do_not_matter() {
     let fields = json!({ "clients": 0, "raft_multiplier": 1, "zone_rtt": "2ms", "duration": "3s", "recovery": "0s",
         "faults": [{ "at": "1s", "drift": "leader", "by": "-90%" }, { "isolate": "leader" }] });
@@ -102,6 +109,7 @@ fn shrinking_removes_zones_that_do_not_matter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashed_leader_is_replaced_sooner_than_a_silent_one() {
     let total_outage = |fault: &str| -> Duration {
         let outage = |seed: u64| {

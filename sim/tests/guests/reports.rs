@@ -23,6 +23,7 @@ fn fenced(sim: &mut Sim) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_find_the_write_after_a_lost_lock() {
     let search = Test::servers(1).seeds(0..200).shrink_time(Duration::from_secs(sweep(0, 1)));
     // Without madsim, an earlier seed fails.
@@ -65,6 +66,7 @@ fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fenced_worker_passes_and_is_deterministic() {
     let test = Test::servers(sweep(1, 3)).seeds(0..sweep(1, 2)).fault_phase(Duration::from_secs(60));
     for test in on_each_runtime(test.check_determinism()) {
@@ -82,6 +84,7 @@ fn guests_are_part_of_the_trace() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn guests_use_client_agents_and_access_control() {
     let test = Test::servers(1).client_agents(1).access_control().fault_phase(Duration::from_secs(10)).seeds(0..1);
     let setup = |sim: &mut Sim| {
@@ -224,6 +227,7 @@ fn errors_during_the_faults_and_two_afterwards_pass() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn guest_that_only_passes_on_the_errors_of_the_cluster_passes() {
     let setup = |sim: &mut Sim| {
         sim.guests("app", 3, |client: Client| async move {

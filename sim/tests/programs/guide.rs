@@ -38,6 +38,7 @@ fn python_workers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rust_workers() {
     let example = |name: &str| {
         let path = Path::new(env!("CARGO_BIN_EXE_lictor-sim")).with_file_name("examples").join(name);

@@ -65,6 +65,7 @@ fn no_process_outlives_the_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn floods_end_with_a_verdict() {
     if !require_program("python3") {
         return;

@@ -21,6 +21,7 @@ fn outage(variant: &Value) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn uneven_layout_names_the_fatal_zone_and_gives_its_outage_no_number() {
     let workspace = Workspace::new();
     let options = format!("{SHORT} --lose zone --zones 2 --client-agents 0 --picture zones.svg --json");
@@ -49,6 +50,7 @@ fn server_that_keeps_the_quorum_behind_a_partition_is_no_survival() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn varied_setting_overrides_an_enrolled_machines_files_and_the_worst_run_replays() {
     let workspace = Workspace::new();
     let cluster = "server = true\nenrollment { enabled = true }\nacl { enabled = true default_policy = \"deny\" }";
@@ -71,6 +73,7 @@ fn varied_setting_overrides_an_enrolled_machines_files_and_the_worst_run_replays
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_of_a_follower_or_a_client_agent_stops_no_write() {
     let result =
         ask(&Workspace::new(), "--client-agents 1 --by crash --vary lose=follower,client --max-outage 150ms", 0);
@@ -79,6 +82,7 @@ fn loss_of_a_follower_or_a_client_agent_stops_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn broken_rule_is_no_answer_and_saves_its_plan() {
     let workspace = Workspace::new();
     let options = "--servers 2 --client-agents 0 --zones 2 --zone-rtt 2s --vary performance.raft_multiplier=1";
@@ -141,6 +145,7 @@ fn interruption_ends_the_runs_and_removes_their_directories() {
 
 /// Asks a page's questions with one seed, and compares the lines that say whether the cluster survives.
 #[test]
+#[ignore = "slow"]
 fn documented_questions_get_the_documented_verdicts() {
     let workspace = Workspace::new();
     for page in sweep(&["README.md"][..], &["README.md", "docs/guide/whatif.md"]) {

@@ -52,6 +52,7 @@ fn job_fails_if_none_of_its_targets_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_and_older_members_are_skipped_and_start_failures_report_a_reason() {
     let mut cluster =
         cluster_with(2, |host, config| config.protocol = if host == 8 { Protocol::V9 } else { Protocol::NEWEST });

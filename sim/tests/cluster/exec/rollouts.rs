@@ -74,6 +74,7 @@ fn dry_run_lists_the_selected_nodes_and_writes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn next_node_waits_for_a_check_result_after_the_command() {
     let mut cluster = with_web(2);
     let mut job = Job::new(deploy("1"), gated(0));
@@ -145,6 +146,7 @@ fn succeed(job: &mut Job, cluster: &mut Cluster, host: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finished_node_that_turns_unhealthy_counts_as_a_failure() {
     for (max_failures, canary, continues) in [(0, None, false), (1, Some(Canary::Nodes(1)), false), (1, None, true)] {
         let mut cluster = with_web(6);
@@ -228,6 +230,7 @@ fn node_check_that_was_already_failing_does_not_fail_the_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_must_stay_healthy_for_the_minimum_time() {
     let mut cluster = with_web(11);
     let mut job = Job::new(shell(), gated(0));
@@ -241,6 +244,7 @@ fn every_node_must_stay_healthy_for_the_minimum_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn minimum_healthy_time_waits_for_the_catalog_after_an_outage() {
     for status in ["passing", "critical"] {
         let mut cluster = with_web(11);
@@ -257,6 +261,7 @@ fn minimum_healthy_time_waits_for_the_catalog_after_an_outage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rollouts_with_unrelated_tokens_exclude_each_other_until_the_session_ends() {
     let mut cluster = with_web(12);
     let mut caller = |rules: &[&str]| {

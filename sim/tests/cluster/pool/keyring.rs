@@ -77,6 +77,7 @@ fn keys(pairs: &[(&str, usize)]) -> BTreeMap<String, usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_rotation_succeeds_despite_packet_loss() {
     let mut cluster = start_cluster(1);
     cluster.set_packet_loss(8);
@@ -235,6 +236,7 @@ fn every_keyring_change_reports_a_failed_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn isolated_restarted_agent_does_not_change_keys() {
     let mut cluster = start_cluster(7);
     assert_eq!(cluster.operate(1, Request::Install(NEW.to_owned())).1.error(), None);

@@ -132,6 +132,7 @@ fn left_member_does_not_rejoin_by_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_member_fails_and_can_be_forced_out() {
     let mut cluster = pool(4);
     // This is long enough for the agents to persist their member lists.
@@ -163,6 +164,7 @@ fn live_member_refutes_a_forced_leave() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retry_join_continues_until_an_agent_answers() {
     let mut cluster = Cluster::new(1);
     let mut first = server(1);
@@ -281,6 +283,7 @@ fn restarted_agent_rejoins_its_pool() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitioned_halves_reconnect_after_restarting() {
     let mut cluster = pool(4);
     cluster.run(SECOND * 5);
@@ -373,6 +376,7 @@ fn agent_from_another_datacenter_cannot_join() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_with_a_duplicate_name_stops() {
     for (members, through) in [(1, "10.0.0.1"), (2, "10.0.0.2"), (4, "10.0.0.3")] {
         let mut cluster = pool(members);

@@ -28,6 +28,7 @@ fn moved_server_keeps_its_node_after_a_lost_join() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn moved_client_agent_keeps_its_node_after_a_lost_join() {
     let mut cluster = three_servers(1);
     cluster.start(client(4));

@@ -146,6 +146,7 @@ impl Pool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn events_are_delivered_exactly_once_under_faults() {
     let (mut restarts, mut fired) = (0, 0);
     let seeds: usize = sweep(1, 8);

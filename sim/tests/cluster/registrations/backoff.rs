@@ -39,6 +39,7 @@ fn failures(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pending_changes_arrive_within_a_second_of_an_outage() {
     for (seed, is_server) in [(1, false), (2, true)] {
         let mut cluster = start(seed);
@@ -58,6 +59,7 @@ fn pending_changes_arrive_within_a_second_of_an_outage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_without_changes_keeps_its_backoff_until_it_has_one() {
     let mut cluster = start(3);
     cluster.drop_rpc(CLIENT);

@@ -24,6 +24,7 @@ fn replaced(agent_token: &str, id: u64) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_names_an_agent_until_its_hidden_services_are_gone() {
     for id in [8, ME] {
         let mut cluster = replaced("node", id);

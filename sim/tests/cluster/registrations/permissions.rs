@@ -197,6 +197,7 @@ fn persisted_scripts_obey_stricter_settings_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn registered_scripts_obey_a_reload() {
     let mut cluster = start_cluster(|config| config.local.script_checks = ScriptChecks::All);
     for token in ["operator", "web"] {

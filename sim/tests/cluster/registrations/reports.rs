@@ -31,6 +31,7 @@ fn with_deleted_token(agent_token: &str) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_arrive_and_the_refusal_stays_visible_until_a_new_token() {
     // The second token cannot read the service.
     for agent_token in ["agent", "node"] {
@@ -67,6 +68,7 @@ fn refused_service_is_deregistered_although_the_agent_cannot_read_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follower_relays_a_report_to_the_leader() {
     let mut cluster = start_with_servers(3, |_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);

@@ -119,6 +119,7 @@ fn node_check_that_names_the_service_is_replaced_by_the_services_check() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn denied_service_is_out_of_sync_until_the_config_file_token_is_set() {
     let configure = |config: &mut Config| {
         config.acl.persists_tokens = true;

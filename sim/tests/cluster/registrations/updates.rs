@@ -118,6 +118,7 @@ fn invalid_update_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn update_of_a_service_from_a_file_lasts_until_its_definition_changes() {
     let web = ServiceDefinition { token: "web".into(), tags: Some(vec!["file".into()]), ..checked("web", "web") };
     let files = |services| Definitions { services, checks: Vec::new() };
@@ -150,6 +151,7 @@ fn update_of_a_service_from_a_file_lasts_until_its_definition_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tag_override_loses_neither_the_catalogs_tags_nor_unpublished_ones() {
     let mut cluster = start_cluster(|_| {});
     let web = ServiceDefinition { enable_tag_override: true, ..service("", "web") };
@@ -205,6 +207,7 @@ fn single_tags_change_the_catalogs_current_tags_and_survive_a_reload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn update_sends_the_same_bytes_however_many_services_the_agent_has() {
     let forwarded_bytes = |count: usize| {
         let instance = |number| {

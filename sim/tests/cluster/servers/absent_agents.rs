@@ -62,6 +62,7 @@ pub(super) fn status_at(cluster: &mut Cluster, host: u64) -> Option<MemberStatus
 }
 
 #[test]
+#[ignore = "slow"]
 fn replacement_ends_only_the_sessions_that_depend_on_the_old_agent() {
     // The three low bits of the seed select the variant. The short form has each bit set once and clear once.
     for seed in sweep(vec![2, 5], (0..24).collect()) {
@@ -89,6 +90,7 @@ fn replacement_ends_only_the_sessions_that_depend_on_the_old_agent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replaced_server_loses_its_sessions_soon_after_gossip_admits_the_newcomer() {
     for seed in 0..sweep(2, 12) {
         let mut cluster = three_servers(seed);
@@ -113,6 +115,7 @@ fn replaced_server_loses_its_sessions_soon_after_gossip_admits_the_newcomer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn successor_that_leads_at_once_ends_the_old_sessions() {
     for seed in 0..sweep(2, 12) {
         let mut cluster = three_servers(seed);
@@ -143,6 +146,7 @@ fn successor_that_leads_at_once_ends_the_old_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn newcomer_that_reaches_only_followers_ends_the_old_sessions() {
     for seed in 0..sweep(1, 12) {
         let (mut cluster, old) = with_holder(seed);
@@ -161,6 +165,7 @@ fn newcomer_that_reaches_only_followers_ends_the_old_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn id_from_a_client_ends_the_old_sessions_once_gossip_confirms_it() {
     for host in [8, 9] {
         let (mut cluster, old) = with_holder(1);
@@ -178,6 +183,7 @@ fn id_from_a_client_ends_the_old_sessions_once_gossip_confirms_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_before_gossip_admits_the_newcomer_keeps_its_session() {
     let (mut cluster, _) = with_holder(1);
     cluster.wipe(9);
@@ -191,6 +197,7 @@ fn restore_before_gossip_admits_the_newcomer_keeps_its_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replacement_without_a_quorum_is_remembered_across_restarts() {
     let (mut cluster, old) = with_holder(1);
     cluster.power_off(3);
@@ -209,6 +216,7 @@ fn replacement_without_a_quorum_is_remembered_across_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn id_from_a_client_and_wipe_with_the_same_id_end_no_session() {
     let (mut cluster, id) = with_holder(1);
     write_node_id(&mut cluster, peer_id(7).0.to_string());
@@ -224,6 +232,7 @@ fn id_from_a_client_and_wipe_with_the_same_id_end_no_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn duplicate_that_cannot_reach_the_holder_ends_no_session() {
     let (mut cluster, id) = with_holder(1);
     cluster.start(Config { name: "n9".into(), ..client(8) });
@@ -234,6 +243,7 @@ fn duplicate_that_cannot_reach_the_holder_ends_no_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn duplicate_that_restarted_servers_meet_first_ends_no_session() {
     for seed in 0..sweep(1, 12) {
         let (mut cluster, id) = with_holder(seed);
@@ -253,6 +263,7 @@ fn duplicate_that_restarted_servers_meet_first_ends_no_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_has_35_seconds_to_return_after_a_power_cut() {
     for returns in [true, false] {
         let (mut cluster, id) = with_holder(1);

@@ -59,6 +59,7 @@ fn with_client(seed: u64, acl: Config) -> Cluster {
 /// Checks that a new leader creates the initial tokens and registers its node before it tells clients that there is a
 /// leader. Until then, a call either waits or fails with "no leader".
 #[test]
+#[ignore = "slow"]
 fn leader_is_reported_only_after_its_tokens_and_node_exist() {
     let mut cluster = Cluster::new(1);
     for config in initial_servers(3) {
@@ -273,6 +274,7 @@ fn blocking_query_is_authorized_again_when_woken() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_leader_authorizes_writes_with_current_tokens() {
     let mut lagged = 0;
     for seed in 10..16 {
@@ -447,6 +449,7 @@ fn registered(cluster: &mut Cluster, name: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_is_synced_with_its_own_token_or_the_agent_token() {
     let acl = Config { agent_token: Some("agent".to_owned()), ..strict() };
     let mut cluster = with_client(22, acl);
@@ -488,6 +491,7 @@ fn service_is_synced_with_its_own_token_or_the_agent_token() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_without_token_is_synced_with_the_client_token() {
     let acl = Config { agent_token: Some("agent".to_owned()), token: Some("clients".to_owned()), ..strict() };
     let mut cluster = with_client(23, acl);

@@ -116,6 +116,7 @@ fn gaps(times: &[Duration]) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_keep_their_schedule_through_restarts_and_leader_changes() {
     let rounds: usize = sweep(7, 12);
     for seed in 0..sweep(1, 2) {
@@ -136,6 +137,7 @@ fn backups_keep_their_schedule_through_restarts_and_leader_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_backup_is_retried_and_reported_until_one_succeeds() {
     let mut servers = Servers::start(1);
     let intervals = sweep(0, 2);
@@ -151,6 +153,7 @@ fn failed_backup_is_retried_and_reported_until_one_succeeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clock_that_is_set_back_neither_stops_backups_nor_deletes_the_newest() {
     let mut servers = Servers::start(2);
     servers.run(sweep(90, 150));

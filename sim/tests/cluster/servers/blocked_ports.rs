@@ -33,6 +33,7 @@ fn is_critical(cluster: &Cluster, host: u64) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_node_fails_while_any_voter_has_gossip() {
     // The deaf servers are counted from the leader.
     let cases = [(&[0][..], 1), (&[1], 0), (&[0, 1], 1), (&[1, 2], 0)];
@@ -57,6 +58,7 @@ fn dead_node_fails_while_any_voter_has_gossip() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deaf_servers_keep_their_leader_and_name_the_port() {
     let mut cluster = with_clients();
     let before = term(&cluster);
@@ -81,6 +83,7 @@ fn deaf_servers_keep_their_leader_and_name_the_port() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_that_restarted_deaf_hands_over() {
     let mut cluster = with_clients();
     let deaf = cluster.follower();
@@ -95,6 +98,7 @@ fn leader_that_restarted_deaf_hands_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_agent_behind_a_firewall_is_named_and_not_ready() {
     let mut cluster = three_servers(1);
     cluster.start(client(HEALTHY));
@@ -129,6 +133,7 @@ fn client_agent_is_ready_and_silent_without_a_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_server_is_named_but_a_dead_one_is_not() {
     let mut cluster = with_clients();
     let follower = cluster.follower();
@@ -161,6 +166,7 @@ fn stalled_leader_blames_only_a_dead_follower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_server_names_its_gossip_port_while_no_agent_answers() {
     let mut cluster = Cluster::new(1);
     for config in initial_servers(1) {

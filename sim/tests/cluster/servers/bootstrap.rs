@@ -50,6 +50,7 @@ fn clone_of_a_server_does_not_replace_the_original() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clone_of_a_client_agent_leaves_no_node_in_the_catalog() {
     for seed in 0..sweep(2, 8) {
         let mut cluster = three_servers(seed);
@@ -69,6 +70,7 @@ fn clone_of_a_client_agent_leaves_no_node_in_the_catalog() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clone_with_the_same_name_does_not_change_the_original_node() {
     for seed in 0..sweep(1, 8) {
         let mut cluster = three_servers(seed);
@@ -110,6 +112,7 @@ fn node_created(cluster: &Cluster, name: &str) -> Option<Index> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_that_meets_a_clone_first_keeps_the_node_of_the_original() {
     for seed in 0..sweep(2, 8) {
         let (mut cluster, created) = elect_leader_that_knows_only_the_clone(seed);
@@ -122,6 +125,7 @@ fn leader_that_meets_a_clone_first_keeps_the_node_of_the_original() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn former_node_of_an_agent_that_was_renamed_and_moved_goes_soon_after_a_restart() {
     for seed in 0..sweep(2, 8) {
         let (mut cluster, _) = elect_leader_that_knows_only_the_clone(seed);
@@ -215,6 +219,7 @@ fn lossy_network_only_delays_bootstrap() {
 /// Checks that a partial partition never bootstraps two clusters. Two pairs of servers are cut off from each other, but
 /// both can reach server 3. Either pair reaches the expected count of three servers by including server 3.
 #[test]
+#[ignore = "slow"]
 fn partial_views_never_bootstrap_two_clusters() {
     for seed in 0..sweep(1, 8) {
         let mut cluster = Cluster::new(seed);
@@ -331,6 +336,7 @@ fn restarted_bootstrapper_starts_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn existing_cluster_prevents_bootstrap() {
     let mut cluster = three_servers(1);
     // Server 4 has the lowest ID of the new servers, and cannot reach the existing cluster at first.

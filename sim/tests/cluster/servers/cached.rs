@@ -43,6 +43,7 @@ fn add_db(mut cluster: Cluster) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cache_entry_tracks_the_catalog_and_wakes_blocked_reads() {
     let mut cluster = with_db(1, DownPolicy::ExtendCache);
     let first = cluster.ask_as(CLIENT, "t", health("db"));
@@ -60,6 +61,7 @@ fn cache_entry_tracks_the_catalog_and_wakes_blocked_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cache_answers_during_an_outage_even_after_a_long_idle_period() {
     for pause in [SECOND, SECOND * 700] {
         let mut cluster = with_db_for_outage(2);
@@ -82,6 +84,7 @@ fn cache_answers_during_an_outage_even_after_a_long_idle_period() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn age_counts_from_the_last_contact() {
     let mut cluster = with_db(2, DownPolicy::ExtendCache);
     let age = |cluster: &mut Cluster| match cluster.ask_as(CLIENT, "t", health("db")) {
@@ -158,6 +161,7 @@ fn cached_query_fails_after_its_stored_token_is_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn down_policy_decides_whether_a_cache_entry_is_served() {
     for (when_down, is_served) in [(DownPolicy::Deny, false), (DownPolicy::Allow, true)] {
         let mut cluster = with_db(5, when_down);

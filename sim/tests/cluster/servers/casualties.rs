@@ -25,6 +25,7 @@ fn passes(servers: u32, scenario: &str, duration: &str, faults: &str, rule: &str
 }
 
 #[test]
+#[ignore = "slow"]
 fn replaced_machine_loses_its_sessions() {
     for moves in sweep(vec![true], vec![false, true]) {
         let faults = format!(r#"{{ "at": "10s", "successor": "AGENT", "for": "100ms", "moves": {moves} }}"#);
@@ -33,6 +34,7 @@ fn replaced_machine_loses_its_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replaced_machine_that_returns_harms_nobody() {
     for is_paused in sweep(vec![true], vec![false, true]) {
         let faults = format!(r#"{{ "at": "10s", "comeback": true, "is_paused": {is_paused} }}"#);
@@ -46,11 +48,13 @@ fn machine_that_stays_down_after_a_blackout_fails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machine_that_boots_late_after_a_blackout_loses_nothing() {
     passes(sweep(1, 3), "mixed", "50s", r#"{ "at": "10s", "blackout": "AGENT", "for": "30s" }"#, "bystander/late-boot");
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_machine_fails_although_the_leader_is_deaf() {
     let faults = r#"{ "at": "10s", "blocked_port": "leader", "for": "53s" },
                     { "at": "12s", "power_cut": "AGENT", "for": "51s" }"#;
@@ -58,12 +62,14 @@ fn dead_machine_fails_although_the_leader_is_deaf() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_with_a_deleted_token_leaves_discovery_and_returns() {
     let faults = r#"{ "at": "46s", "rotated_token": true, "for": "15s" }, { "at": "48s", "dead_service": "AGENT" }"#;
     passes(sweep(1, 3), "mixed+acl", "61s", faults, "casualty/service-leaves");
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_names_a_client_agent_behind_a_blocked_server_port() {
     let faults = r#"{ "at": "10s", "blocked_port": "AGENT", "port": "server", "for": "66s" },
                     { "at": "11s", "dead_service": "AGENT", "for": "65s" }"#;

@@ -39,6 +39,7 @@ fn named(cluster: &Cluster, kind: Kind) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_large_packets_are_named_until_the_repair() {
     for mtu in [1400, 9000] {
         let mut cluster = with_client(3);
@@ -57,6 +58,7 @@ fn lost_large_packets_are_named_until_the_repair() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_faults_are_blamed_neither_on_packets_nor_on_clocks() {
     let faults: [fn(&mut Cluster, u64); 7] = [
         Cluster::kill,
@@ -101,6 +103,7 @@ fn regained_leader_is_not_reported_as_elected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_stepped_clock_is_named_until_its_correction() {
     for servers in 1..=3 {
         let mut cluster = with_client(servers);
@@ -134,6 +137,7 @@ fn clock_that_was_wrong_before_the_join_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_or_common_steps_cause_no_warning() {
     let mut cluster = with_client(3);
     step_clock(&mut cluster, 2, 30);
@@ -145,6 +149,7 @@ fn small_or_common_steps_cause_no_warning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_of_the_previous_protocol_takes_no_part() {
     let mut cluster = with_client(3);
     cluster.start(Config { protocol: Protocol::FLOOR, ..client(CLIENT + 1) });
@@ -155,6 +160,7 @@ fn agent_of_the_previous_protocol_takes_no_part() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_whose_clock_is_ahead_deletes_tokens_by_the_other_clocks() {
     const SECRET: &str = "5d1f3a52-7c0e-4b7a-9a43-0e6f2b8c9d11";
     let acl = Acl { datacenter: Some("dc1".to_owned()), master_token: Some("root".to_owned()), ..Acl::default() };

@@ -24,6 +24,7 @@ pub(super) fn with_client(seed: u64) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn calls_are_forwarded_to_servers() {
     let mut cluster = with_client(1);
     assert_eq!(cluster.put_at(ME, "a", "1"), DONE);
@@ -100,6 +101,7 @@ fn calls_without_servers_fail_after_a_timeout() {
 /// Checks that a client agent's writes resume soon after the leader fails. The servers elect a new leader before gossip
 /// detects the failure, so the client agent must not wait for gossip.
 #[test]
+#[ignore = "slow"]
 fn writes_resume_soon_after_leader_loss() {
     for seed in 0..sweep(1, 6) {
         let mut cluster = with_client(seed);
@@ -134,6 +136,7 @@ fn writes_resume_soon_after_leader_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_agent_survives_the_loss_of_any_server() {
     let wait = SECOND * sweep(5, 30);
     for lost in 1..=3 {
@@ -184,6 +187,7 @@ fn client_agent_takes_no_part_in_raft() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocking_query_stays_with_its_server() {
     let mut cluster = with_client(1);
     assert_eq!(cluster.put_at(ME, "a", "1"), DONE);
@@ -203,6 +207,7 @@ fn blocking_query_stays_with_its_server() {
 /// Cuts a client agent off from the leader, and checks that the agent's calls go through other servers. The servers
 /// still reach each other, so the leader does not change.
 #[test]
+#[ignore = "slow"]
 fn unreachable_leader_is_called_through_other_servers() {
     for seed in 0..sweep(1, 2) {
         let mut cluster = with_client(seed);

@@ -51,6 +51,7 @@ fn wait_for_writes(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_fail_with_the_cause_when_most_disks_are_full() {
     for seed in 0..sweep(2, 4) {
         let (mut cluster, leader, followers) = start_cluster(seed);
@@ -77,6 +78,7 @@ fn writes_fail_with_the_cause_when_most_disks_are_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_fail_when_the_disks_of_all_followers_hang() {
     let (mut cluster, _, followers) = start_cluster(1);
     followers.into_iter().for_each(|n| cluster.delay_disk(n, SECOND * 40));

@@ -69,6 +69,7 @@ fn change_crosses_the_network_once_for_all_watchers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copy_follows_the_node_index_and_is_dropped_when_unused() {
     let (mut cluster, _) = with_copy(2);
     register(&mut cluster, "x1", "web");
@@ -78,6 +79,7 @@ fn copy_follows_the_node_index_and_is_dropped_when_unused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_leader_sends_the_whole_service_only_after_a_removal() {
     let removal = Deregistration { node: "x1".to_owned(), check_id: "db".to_owned(), ..Deregistration::default() };
     for (change, rows) in [(instance("y", "db", "db"), 1), (catalog::Request::Deregister(removal), 30)] {
@@ -89,6 +91,7 @@ fn new_leader_sends_the_whole_service_only_after_a_removal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copy_answers_neither_a_revoked_token_nor_without_a_server() {
     let (mut cluster, index) = with_copy(4);
     let read = || health_of("db", ReadOptions::default());
@@ -136,6 +139,7 @@ fn text_received(cluster: &mut Cluster) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_of_states_receive_only_readable_changes() {
     let (mut cluster, _) = with_copy(7);
     let compare = |cluster: &mut Cluster| {

@@ -20,6 +20,7 @@ fn create_token(cluster: &mut Cluster, id: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocking_queries_of_every_age_survive_an_election() {
     let mut cluster = with_client(1);
     cluster.put("k", "1").unwrap();
@@ -88,6 +89,7 @@ fn dns_cache_fails_while_its_token_cannot_be_resolved() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overloaded_link_is_not_reported_as_a_missing_leader() {
     let mut cluster = with_client(1);
     cluster.put("big", &"x".repeat(10 << 10)).unwrap();

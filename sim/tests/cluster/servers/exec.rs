@@ -194,6 +194,7 @@ fn destroyed_session_terminates_the_command() {
 /// Checks that an agent terminates a command when the job's session expires. The test never renews the session, as if
 /// the coordinator had died.
 #[test]
+#[ignore = "slow"]
 fn expired_session_terminates_the_command() {
     let mut cluster = with_runner(5);
     let place = started(&mut cluster, SECOND * 3600);

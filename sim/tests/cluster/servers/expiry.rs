@@ -91,6 +91,7 @@ fn with_history(seed: u64) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn locked_key_expires_without_a_lock_delay_and_old_session_cannot_delete_its_successor() {
     let mut cluster = guarded(1, DownPolicy::ExtendCache);
     let [first, second] = [(); 2].map(|()| create_session(&mut cluster, "delete"));
@@ -108,6 +109,7 @@ fn locked_key_expires_without_a_lock_delay_and_old_session_cannot_delete_its_suc
 }
 
 #[test]
+#[ignore = "slow"]
 fn ending_a_session_keeps_the_ttl_of_a_released_key_but_not_of_a_deleted_key() {
     let mut cluster = guarded(2, DownPolicy::ExtendCache);
     let [releasing, deleting] = ["release", "delete"].map(|behavior| create_session(&mut cluster, behavior));
@@ -155,6 +157,7 @@ fn a_rollback_clears_a_ttl_only_if_it_writes_the_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restored_key_keeps_its_remaining_ttl_regardless_of_the_cluster_clock() {
     let mut cluster = guarded(5, DownPolicy::ExtendCache);
     let start = cluster.now();

@@ -81,6 +81,7 @@ fn cancelled_write_is_refused_when_it_arrives_late() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outcome_stays_unknown_without_a_quorum() {
     let mut cluster = with_client(1);
     assert_eq!(cluster.ask(ME, create(0)), DONE);
@@ -105,6 +106,7 @@ fn reset_does_not_depose_a_live_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_queries_share_one_probe_and_survive_a_lost_reply() {
     let mut cluster = with_client(1);
     let calls: Vec<CallId> = (0..100).map(|_| watch(&mut cluster, Consistency::Default)).collect();
@@ -122,6 +124,7 @@ fn idle_queries_share_one_probe_and_survive_a_lost_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_and_waiting_queries_leave_an_outdated_server() {
     for is_waiting in [false, true] {
         let mut cluster = with_client(2);
@@ -141,6 +144,7 @@ fn reads_and_waiting_queries_leave_an_outdated_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_reply_crosses_a_slow_link_once_and_can_be_cancelled() {
     let mut cluster = with_client(1);
     (0..8).for_each(|n| cluster.put(&format!("big/{n}"), &"x".repeat(256 << 10)).unwrap());

@@ -28,6 +28,7 @@ fn register_hidden(cluster: &mut Cluster, node: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn query_wakes_only_when_its_filtered_result_changes() {
     let requests: [fn(ReadOptions) -> Request; 4] = [
         filtered,
@@ -210,6 +211,7 @@ fn lagging_server_wakes_cached_queries_and_queries_with_restricted_tokens() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cached_query_ahead_of_its_cache_entry_is_not_woken_by_hidden_changes() {
     let mut cluster = guarded(5, DownPolicy::ExtendCache);
     register(&mut cluster, "x1", "db");

@@ -49,6 +49,7 @@ fn old_agent_is_refused_named_and_failed_until_it_is_upgraded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn upgraded_server_is_not_ready_while_an_old_agent_depends_on_the_previous_release() {
     let mut cluster = Cluster::servers_with(2, 3, previous_release);
     start_old_client(&mut cluster);
@@ -72,6 +73,7 @@ fn upgraded_server_is_not_ready_while_an_old_agent_depends_on_the_previous_relea
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_old_agent_does_not_hold_back_the_upgrade() {
     let mut cluster = Cluster::servers_with(3, 3, previous_release);
     start_old_client(&mut cluster);
@@ -81,6 +83,7 @@ fn dead_old_agent_does_not_hold_back_the_upgrade() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn readiness_names_no_node_under_default_deny() {
     let deny = |config: &mut Config| {
         config.acl.datacenter = Some("dc1".to_owned());

@@ -38,6 +38,7 @@ fn replaced(seed: u64) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn returned_machine_changes_nothing_of_its_replacement() {
     for seed in 0..sweep(1, 12) {
         let mut cluster = replaced(seed);
@@ -60,6 +61,7 @@ fn returned_machine_passes_on_the_writes_of_its_clients() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn returned_machine_gets_its_name_back_once_the_replacement_is_gone() {
     let mut cluster = replaced(1);
     cluster.heal();
@@ -82,6 +84,7 @@ fn replaced_early(seed: u64) -> (Cluster, SessionId) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replacement_that_gossip_never_admits_loses_its_sessions() {
     for seed in 0..sweep(2, 12) {
         let (mut cluster, orphan) = replaced_early(seed);

@@ -150,12 +150,14 @@ fn new_leader_with_a_committed_log_serves_reads_despite_full_disks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_leader_with_undecided_entries_names_the_full_disks() {
     let error = read_at_follower(&mut restarted_with_full_disk(true)).unwrap_err();
     assert!(matches!(error, Error::CannotCommit { is_in_log: false, .. }), "{error}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_leader_with_undecided_entries_steps_aside_for_a_quorum_of_full_followers() {
     let mut cluster = restarted_with_full_disk(true);
     cluster.power_on((1..=3).find(|host| !cluster.is_running(*host)).unwrap());

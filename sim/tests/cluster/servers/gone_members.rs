@@ -19,6 +19,7 @@ fn with_two_agents() -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removed_server_has_left_only_once_it_is_replaced() {
     let (mut cluster, _) = with_holder(1);
     let (leader, dead) = (cluster.leader().unwrap(), cluster.follower());
@@ -37,6 +38,7 @@ fn removed_server_has_left_only_once_it_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_was_pruned_does_not_return_at_an_agent_that_was_down() {
     for is_pruned in [true, false] {
         let mut cluster = with_two_agents();
@@ -54,6 +56,7 @@ fn member_that_was_pruned_does_not_return_at_an_agent_that_was_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_member_stays_listed_after_a_complete_power_cut() {
     let mut cluster = with_two_agents();
     [1, 2, 3, 8, 9].into_iter().for_each(|host| cluster.power_off(host));

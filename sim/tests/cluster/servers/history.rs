@@ -136,6 +136,7 @@ fn the_expiry_of_a_session_is_recorded_with_a_time_and_without_a_writer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_survives_a_restart_of_all_servers_and_the_next_leader_prunes_it() {
     let mut cluster = cluster(4);
     let mut settings = Settings::default();

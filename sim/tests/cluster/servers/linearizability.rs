@@ -77,6 +77,7 @@ fn take_step(cluster: &mut Cluster, step: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn operations_are_linearizable_under_faults() {
     for seed in 0..sweep(1, 15) {
         let mut cluster = faulty_servers(seed);

@@ -240,6 +240,7 @@ fn leader_with_a_full_disk_transfers_leadership_to_a_server_with_space() {
 /// Checks that a leader with a slow disk transfers leadership, even though clients notice no delay. The disk never
 /// hangs, and the followers' fast disks hide its latency.
 #[test]
+#[ignore = "slow"]
 fn leader_with_a_slow_disk_transfers_leadership() {
     let mut cluster = start_cluster(3);
     let leader = cluster.leader().unwrap();
@@ -268,6 +269,7 @@ fn leader_keeps_leadership_if_all_disks_are_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopping_leader_transfers_leadership_without_failing_writes() {
     let mut cluster = start_cluster(3);
     let (leader, asked) = (cluster.leader().unwrap(), cluster.follower());
@@ -299,6 +301,7 @@ fn transfer_fails_when_the_leader_is_isolated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn snapshot_is_saved_and_restored_through_any_server() {
     let mut cluster = start_cluster(3);
     (0..100).for_each(|n| write(&mut cluster, &n.to_string()));
@@ -354,6 +357,7 @@ fn stalled_restore_is_aborted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lagging_server_catches_up_across_leaders() {
     let mut cluster = start_cluster(3);
     let away = cluster.follower();

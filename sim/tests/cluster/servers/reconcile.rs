@@ -173,6 +173,7 @@ fn renamed_server_takes_over_its_address() {
 /// This case is easy to miss. The leader remembers the gossip message that pruned the server, so the server rejoins
 /// with the status "leaving". The server then refutes that message, but gossip emits no event for the refutation.
 #[test]
+#[ignore = "slow"]
 fn pruned_server_is_added_again_after_a_restart() {
     let mut rejoined_as_leaving = 0;
     for seed in 0..4 {
@@ -199,6 +200,7 @@ fn pruned_server_is_added_again_after_a_restart() {
 
 /// After any sequence of joins and failures, the catalog matches the gossip pool and the log stops growing.
 #[test]
+#[ignore = "slow"]
 fn catalog_converges_and_then_stops_changing() {
     for seed in 0..sweep(1, 4) {
         let mut rng = Rng::seeded(seed);
@@ -243,6 +245,7 @@ fn catalog_converges_and_then_stops_changing() {
 /// ignores case, so both names refer to one node. The gossip pool treats them as two members, and still remembers the
 /// departed member.
 #[test]
+#[ignore = "slow"]
 fn departed_node_does_not_affect_one_whose_name_differs_in_case() {
     for leaves in [true, false] {
         let mut cluster = three_servers(1);
@@ -280,6 +283,7 @@ fn first_registration(n: u64) -> catalog::Request {
 /// Checks that the leader fails an agent's catalog node if only the saved member lists have that agent. To reach this
 /// state, all hosts lose power right after the agent first registers, and the agent's disk is wiped.
 #[test]
+#[ignore = "slow"]
 fn node_of_an_agent_unknown_to_gossip_is_failed() {
     let mut cluster = three_servers(1);
     cluster.start(client(9));

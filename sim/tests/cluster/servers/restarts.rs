@@ -36,6 +36,7 @@ fn write_waits_for_a_new_leader_after_an_undetected_leader_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follower_holds_writes_after_its_connection_to_the_leader_closes() {
     for seed in 0..4 {
         let mut cluster = three_servers(seed);

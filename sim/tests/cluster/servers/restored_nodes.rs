@@ -41,6 +41,7 @@ fn agent_of(cluster: &Cluster, id: SessionId) -> Option<PeerId> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removed_machine_fails_soon_after_a_restore() {
     let (mut cluster, id) = with_two_agents();
     let steps = save(&mut cluster);
@@ -57,6 +58,7 @@ fn removed_machine_fails_soon_after_a_restore() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_onto_new_servers_keeps_its_longer_grace() {
     let (mut old, id) = with_two_agents();
     let steps = save(&mut old);
@@ -67,6 +69,7 @@ fn restore_onto_new_servers_keeps_its_longer_grace() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_ends_only_the_sessions_of_replaced_machines() {
     let (mut cluster, replaced) = with_two_agents();
     let restarted = create_session(&mut cluster, 7);
@@ -86,6 +89,7 @@ fn restore_ends_only_the_sessions_of_replaced_machines() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn session_survives_the_restore_of_a_node_id_that_a_client_wrote() {
     let (mut cluster, id) = with_holder(1);
     write_node_id(&mut cluster, peer_id(7).0.to_string());

@@ -57,6 +57,7 @@ fn superseded_restore_has_no_effect() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn locks_removed_by_a_restore_get_their_lock_delay() {
     let mut cluster = guarded(2, DownPolicy::ExtendCache);
     let steps = save(&mut cluster);

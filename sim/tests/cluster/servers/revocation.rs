@@ -44,6 +44,7 @@ fn deleted_token_ends_its_streams_and_event_lists() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stream_follows_the_down_policy() {
     for (when_down, ends) in [(DownPolicy::Deny, true), (DownPolicy::ExtendCache, false)] {
         let mut cluster = guarded(2, when_down);

@@ -80,6 +80,7 @@ fn passive_leader_removes_spare_dead_voters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn voters_that_leave_together_or_in_turn_promote_a_successor() {
     for seed in 0..sweep(1, 6) {
         for pause in sweep(vec![0, 12], vec![0, 1, 12, 40]).into_iter().map(|tenths| SECOND * tenths / 10) {
@@ -118,6 +119,7 @@ fn voters_and_non_voters_can_all_leave_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ephemeral_agent_is_removed_after_its_timeout_and_returns_by_itself() {
     let mut cluster = with_ephemeral_agent();
     cluster.isolate(9);
@@ -134,6 +136,7 @@ fn ephemeral_agent_is_removed_after_its_timeout_and_returns_by_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn paused_agent_registers_its_services_again_soon_after_its_removal() {
     let mut cluster = with_ephemeral_agent();
     let service = ServiceDefinition { name: "web".to_owned(), ..ServiceDefinition::default() };
@@ -146,6 +149,7 @@ fn paused_agent_registers_its_services_again_soon_after_its_removal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_that_was_down_during_a_removal_forgets_the_member_too() {
     let mut cluster = with_ephemeral_agent();
     (8..=9).for_each(|n| cluster.power_off(n));
@@ -157,6 +161,7 @@ fn agent_that_was_down_during_a_removal_forgets_the_member_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_without_gossip_removes_no_ephemeral_agent() {
     let mut cluster = with_ephemeral_agent();
     (1..=3).for_each(|n| cluster.drop_gossip(n));

@@ -48,6 +48,7 @@ fn has_data(cluster: &Cluster) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lone_server_ignores_a_server_that_its_client_agent_knows() {
     // A certificate that is not required of peers protects nothing.
     for peer_tls in [Enforcement::Off, Enforcement::Pending] {

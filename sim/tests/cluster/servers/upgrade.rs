@@ -49,6 +49,7 @@ fn upgrading_the_last_server_activates_the_new_version() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn missing_server_blocks_the_upgrade_until_it_is_removed() {
     let mut cluster = servers_with(2, 3, |config| config.protocol = Protocol::FLOOR);
     cluster.power_off(3);
@@ -80,6 +81,7 @@ fn missing_server_blocks_the_upgrade_until_it_is_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_of_a_new_cluster_never_see_the_earlier_version() {
     for seed in 0..10 {
         let mut cluster = Cluster::new(seed);

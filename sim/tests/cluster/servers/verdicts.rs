@@ -44,6 +44,7 @@ fn lead_without_harm(cluster: &mut Cluster, server: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn returned_server_does_not_fail_healthy_agents() {
     for seed in 0..sweep(1, 3) {
         let mut cluster = with_clients(seed);
@@ -59,6 +60,7 @@ fn returned_server_does_not_fail_healthy_agents() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn returned_server_does_not_deregister_an_agent_that_has_rejoined() {
     let mut cluster = with_clients(1);
     let leader = cluster.leader().unwrap();
@@ -77,6 +79,7 @@ fn returned_server_does_not_deregister_an_agent_that_has_rejoined() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn real_failures_are_confirmed_together_within_a_second() {
     let mut cluster = with_clients(2);
     let leader = cluster.leader().unwrap();

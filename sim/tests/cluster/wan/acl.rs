@@ -39,6 +39,7 @@ fn may_write(cluster: &mut Cluster, at: u64, token: &str) -> Reply {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_are_stored_in_one_datacenter_and_work_in_all() {
     let mut cluster = joined_datacenters(1, guarded(DownPolicy::ExtendCache));
     // The token is created through the secondary datacenter.
@@ -93,6 +94,7 @@ fn servers_do_not_add_their_token_to_forwarded_calls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn down_policy_applies_while_the_acl_datacenter_is_unreachable() {
     for (when_down, known, unknown) in
         [(DownPolicy::Allow, true, true), (DownPolicy::Deny, false, false), (DownPolicy::ExtendCache, true, false)]
@@ -120,6 +122,7 @@ fn down_policy_applies_while_the_acl_datacenter_is_unreachable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicated_change_during_a_lookup_does_not_apply_the_down_policy() {
     let mut cluster = joined_datacenters(3, |config| {
         guarded(DownPolicy::Allow)(config);
@@ -142,6 +145,7 @@ fn replicated_change_during_a_lookup_does_not_apply_the_down_policy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transaction_keeps_its_results_if_the_outage_ends_before_its_commit() {
     let mut cluster = joined_datacenters(2, guarded(DownPolicy::Allow));
     let id = token(&mut cluster, 1);
@@ -173,6 +177,7 @@ fn replication(cluster: &mut Cluster, at: u64) -> Replication {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicated_tokens_apply_while_the_acl_datacenter_is_unreachable() {
     let mut cluster = joined_datacenters(4, |config| {
         guarded(DownPolicy::ExtendCache)(config);

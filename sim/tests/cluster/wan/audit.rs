@@ -121,6 +121,7 @@ impl Audited {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_write_has_one_audit_record_with_its_accessor() {
     let rounds: usize = sweep(1, 3);
     for seed in 0..sweep(1, 3) {
@@ -155,6 +156,7 @@ fn acknowledged_write_has_one_audit_record_with_its_accessor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn decision_names_the_accessor_on_every_path() {
     let mut audited = Audited { looks_up: false, ..Audited::start(4) };
     for host in HOSTS {
@@ -202,6 +204,7 @@ fn audit_record_names_a_local_token_of_another_datacenter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn audit_record_maps_a_reused_secret_to_its_new_token() {
     let mut audited = Audited::start(2);
     let secret = "5ec2e75e-0000-4000-8000-000000000000";

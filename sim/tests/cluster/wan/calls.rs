@@ -36,6 +36,7 @@ fn calls_reach_their_target_datacenter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_write_after_restarts_in_the_other_datacenter_succeeds() {
     for seed in 0..sweep(1, 3) {
         let mut cluster = joined_datacenters(seed, |_| {});
@@ -50,6 +51,7 @@ fn first_write_after_restarts_in_the_other_datacenter_succeeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_in_flight_succeed_once_whichever_server_is_killed() {
     let mut cluster = joined_datacenters(1, |_| {});
     for (round, victim) in [1, 2, 3, 11, 12, 13].into_iter().enumerate() {
@@ -84,6 +86,7 @@ fn calls_leave_a_remote_server_that_has_lost_its_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_query_wakes_across_datacenters() {
     let mut cluster = joined_datacenters(2, |_| {});
     for at in sweep(vec![4], vec![4, 2]) {
@@ -111,6 +114,7 @@ fn blocked_query_wakes_across_datacenters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wait_time_gets_its_jitter_only_once_across_datacenters() {
     let mut cluster = joined_datacenters(2, |_| {});
     // Queries of one key would share a forwarded call, and thus its jitter.
@@ -149,6 +153,7 @@ fn restarted_server_does_not_pass_on_a_write_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unreachable_datacenter_is_reported_in_time() {
     let mut cluster = joined_datacenters(3, |_| {});
     assert_eq!(cluster.put_at(14, "k", "1"), DONE);
@@ -221,6 +226,7 @@ fn call_from_another_datacenter_is_not_forwarded_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_without_the_store_downloads_a_snapshot_in_chunks() {
     let mut cluster = joined_datacenters(8, |config| config.snapshots.piece_bytes = 100);
     for (at, text) in [(4, "here"), (14, "there")] {
@@ -328,6 +334,7 @@ fn keys_are_changed_in_all_pools() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_are_changed_in_all_datacenters_or_in_none() {
     const OLD: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
     const NEW: &str = "3lg9DxVfKNzI8O+IQ5Ek+Q==";

@@ -11,6 +11,7 @@ use crate::changes::{accept, kinds, stream};
 use crate::support::{ClusterExt as _, DONE, SECOND, put};
 
 #[test]
+#[ignore = "slow"]
 fn stream_follows_another_datacenter_and_its_cursor_is_valid_only_there() {
     let mut cluster = joined_datacenters(1, |_| {});
     cluster.run(SECOND * 5);

@@ -47,11 +47,13 @@ fn srv_target_names_the_datacenter_of_the_instance() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn query_ttl_of_zero_overrides_service_ttl() {
     assert_eq!(["", "0s", "5s"].map(|ttl| resolve(ttl).answers[0].ttl), [30, 0, 5]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_of_an_unreachable_datacenter_fail_even_after_a_restart() {
     let mut cluster = joined_datacenters(2, |_| {});
     cluster.ask(11, register_web()).unwrap();
@@ -74,6 +76,7 @@ fn names_of_an_unreachable_datacenter_fail_even_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn local_names_fail_while_the_primary_cannot_resolve_the_token() {
     let mut cluster = joined_datacenters(3, |config| {
         config.acl = Acl {

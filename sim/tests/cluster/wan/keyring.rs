@@ -68,6 +68,7 @@ fn keyring_change_stays_with_a_paused_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keyring_change_has_an_unknown_outcome_if_its_server_is_lost() {
     let stops: [fn(&mut Cluster, u64); 3] = [Cluster::power_off, Cluster::kill, Cluster::restart];
     for stop in stops {
@@ -81,6 +82,7 @@ fn keyring_change_has_an_unknown_outcome_if_its_server_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_agent_lists_the_keys_while_another_datacenter_is_silent() {
     let mut cluster = joined_datacenters(3, |config| config.gossip.encryption.key = Some(parse_key(OLD).unwrap()));
     cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);

@@ -86,6 +86,7 @@ fn ask_there(cluster: &mut Cluster, at: u64, datacenter: &str, request: Request)
 }
 
 #[test]
+#[ignore = "slow"]
 fn login_use_and_logout_work_while_the_primary_is_cut_off() {
     for when_down in [DownPolicy::ExtendCache, DownPolicy::Deny] {
         let mut cluster = started(1, |config| config.acl.when_down = when_down);
@@ -110,6 +111,7 @@ fn login_use_and_logout_work_while_the_primary_is_cut_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn local_token_is_valid_in_its_datacenter_until_it_expires() {
     let mut cluster = started(2, |_| {});
     add_method(&mut cluster, 4, "", SECOND * 60);
@@ -147,6 +149,7 @@ fn deleting_a_local_method_keeps_the_tokens_of_the_primary_method() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_find_a_local_token_wherever_it_is_stored() {
     let mut cluster = started(4, |_| {});
     let spec = || TokenSpec { local_to: Some("dc2".to_owned()), ..with_policy("app") };
@@ -184,6 +187,7 @@ fn secondary_without_replication_refuses_auth_methods() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_is_deregistered_immediately_after_its_token_has_logged_out() {
     let mut cluster = started(6, |config| config.acl.agent_token = Some(ROOT.to_owned()));
     add_method(&mut cluster, 14, "local", Duration::ZERO);
@@ -250,6 +254,7 @@ fn replicate_with_narrow_token(cluster: &mut Cluster) -> (Token, Policy) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revocation_takes_effect_within_the_ttl_although_replication_has_stopped() {
     for way in 0..sweep(1, 3) {
         let mut cluster = started(10 + way, |_| {});
@@ -302,6 +307,7 @@ fn revocation_takes_effect_within_the_ttl_although_replication_has_stopped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_that_are_not_replicated_do_not_make_the_replica_stale() {
     let mut cluster = started(13, |_| {});
     replicate_with_narrow_token(&mut cluster);
@@ -316,6 +322,7 @@ fn records_that_are_not_replicated_do_not_make_the_replica_stale() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stale_replica_stays_refused_after_a_restart_without_the_primary() {
     let mut cluster = started(14, |_| {});
     add_method(&mut cluster, 14, "local", Duration::ZERO);

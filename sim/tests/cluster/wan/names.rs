@@ -101,6 +101,7 @@ fn with_known_ids(seed: u64) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn newcomer_with_a_conflicting_name_gets_no_calls() {
     let mut cluster = with_known_ids(1);
     cluster.start_conflicting_server(conflicting_server("dc1"), 12);
@@ -165,6 +166,7 @@ fn conflicting_newcomer_that_joins_at_startup_is_reported_soon() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wiped_server_learns_datacenter_ids_from_its_peers() {
     let mut cluster = with_known_ids(2);
     cluster.start_conflicting_server(conflicting_server("dc1"), 1);
@@ -179,6 +181,7 @@ fn wiped_server_learns_datacenter_ids_from_its_peers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebuilt_datacenter_regains_its_name_once_its_id_is_configured() {
     let mut cluster = with_known_ids(3);
     let id = cluster.agent(11).datacenter_ids().find(|(name, _)| *name == "dc1").unwrap().1;
@@ -202,6 +205,7 @@ fn rebuilt_datacenter_regains_its_name_once_its_id_is_configured() {
 /// Replaces all servers of `dc1` with one new server that knows no other servers. The servers of `dc2` must find the
 /// new server through their `retry_join` addresses.
 #[test]
+#[ignore = "slow"]
 fn datacenter_with_replaced_servers_is_found_through_retry_join() {
     let joins = |config: &mut Config| {
         if let Some(wan) = &mut config.wan {
@@ -234,6 +238,7 @@ fn name_is_released_once_all_its_servers_have_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn contested_name_is_released_once_all_its_servers_have_left() {
     let mut cluster = with_known_ids(4);
     cluster.start_conflicting_server(conflicting_server("dc1"), 12);
@@ -272,6 +277,7 @@ fn name_of_diskless_servers_is_released_once_they_are_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_agree_on_one_id_despite_repeated_leader_crashes() {
     let mut several = 0;
     let seeds = sweep(2, 20);
@@ -306,6 +312,7 @@ fn servers_agree_on_one_id_despite_repeated_leader_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_datacenters_that_join_with_the_same_name_are_reported() {
     let mut cluster = unjoined_datacenters(6, |_| {});
     cluster.start(conflicting_server("dc1"));

@@ -38,6 +38,7 @@ fn outside_agent_joins_neither_directly_nor_through_another_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_with_a_wan_list_drops_a_known_datacenter() {
     let mut cluster = joined_datacenters(1, |_| {});
     let mut networks = AllowedNetworks::default();

@@ -117,6 +117,7 @@ fn read_own(cluster: &mut Cluster, at: u64, id: &str) -> Reply {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicated_deletion_overrides_cached_answers() {
     let (mut cluster, token) = with_token(1, |_| {});
     (11..=14).for_each(|at| assert_eq!(cluster.use_token(at, &token.id), DONE));
@@ -133,6 +134,7 @@ fn replicated_deletion_overrides_cached_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_serves_client_agents_and_stalls_only_once() {
     let (mut cluster, token) = with_token(2, |_| {});
     let other = cluster.create_token(with_policy("app"));
@@ -158,6 +160,7 @@ fn replica_serves_client_agents_and_stalls_only_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lagging_replica_does_not_override_newer_answers() {
     let (mut cluster, deleted) = with_token(3, |_| {});
     cluster.set_replication_token("mistyped");
@@ -177,6 +180,7 @@ fn lagging_replica_does_not_override_newer_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_down_policies_ignore_the_replica() {
     for denies in [14, 0] {
         let (mut cluster, token) = with_token(4, |config| {
@@ -205,6 +209,7 @@ fn ttls_of_server_and_client_agent_do_not_add_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deletion_cached_only_by_servers_reaches_a_client_agent() {
     let mut cluster = joined_datacenters(20, |config| {
         replicating(config);
@@ -249,6 +254,7 @@ fn listings() -> Vec<api::Request> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_fail_instead_of_returning_nothing() {
     let unreachable = Err(Error::DatacenterUnreachable("dc1".to_owned()));
     let (mut cluster, token) = with_token(6, |config| config.acl.when_down = DownPolicy::Deny);
@@ -277,6 +283,7 @@ fn reads_fail_instead_of_returning_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_succeed_if_the_down_policy_hides_nothing() {
     for when_down in [DownPolicy::ExtendCache, DownPolicy::Allow] {
         let (mut cluster, token) = with_token(7, |config| config.acl.when_down = when_down);

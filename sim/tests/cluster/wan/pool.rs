@@ -12,6 +12,7 @@ use super::{joined_datacenters, unjoined_datacenters};
 use crate::support::SECOND;
 
 #[test]
+#[ignore = "slow"]
 fn one_join_connects_all_servers_of_both_datacenters() {
     let mut cluster = unjoined_datacenters(1, |_| {});
     assert_eq!(cluster.datacenters(2), ["dc1"]);
@@ -53,6 +54,7 @@ fn wan_join_fails_for_addresses_outside_the_wan_pool() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_datacenter_finds_the_others_again() {
     let mut cluster = joined_datacenters(3, |_| {});
     cluster.run(SECOND * 10);
@@ -66,6 +68,7 @@ fn restarted_datacenter_finds_the_others_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remote_servers_are_saved_once_a_full_disk_has_space() {
     let mut cluster = unjoined_datacenters(3, |_| {});
     cluster.fill_disk(11, true);
@@ -79,6 +82,7 @@ fn remote_servers_are_saved_once_a_full_disk_has_space() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn moved_server_rejoins_the_wan_pool_at_its_new_address() {
     let mut cluster = joined_datacenters(4, |_| {});
     // The server loses its disk and restarts at another address.
@@ -97,6 +101,7 @@ fn moved_server_rejoins_the_wan_pool_at_its_new_address() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_server_lists_the_addresses_of_an_unreachable_datacenter() {
     let failed = |cluster: &mut Cluster| -> Vec<String> {
         let members = cluster.wan_members(1).into_iter();
@@ -150,6 +155,7 @@ fn second_datacenter_with_the_same_name_is_reported() {
 /// A server has the same ID as a server in another datacenter. It must leave the WAN pool and drop its routes to other
 /// datacenters.
 #[test]
+#[ignore = "slow"]
 fn server_with_a_duplicate_id_has_no_route_to_other_datacenters() {
     let mut cluster = unjoined_datacenters(7, |config| {
         if config.name == "n12" {

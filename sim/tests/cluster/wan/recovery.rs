@@ -22,6 +22,7 @@ fn is_success(reply: &Reply) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn server_that_refutes_a_forced_leave_gets_calls_again() {
     let mut cluster = joined_datacenters(1, |_| {});
     cluster.run(SECOND * sweep(10, 60));
@@ -36,6 +37,7 @@ fn server_that_refutes_a_forced_leave_gets_calls_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keyring_operation_includes_datacenters_discovered_after_it_began() {
     let mut cluster = joined_datacenters(1, encrypt);
     cluster.run(SECOND * 30);

@@ -48,6 +48,7 @@ impl Replicas for Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn policy_is_stored_once_and_its_changes_survive_new_leaders() {
     let mut cluster = joined_datacenters(1, replicating);
     let policy = cluster.create_policy("app");
@@ -67,6 +68,7 @@ fn policy_is_stored_once_and_its_changes_survive_new_leaders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failure_is_reported_with_its_cause() {
     let mut cluster = joined_datacenters(3, replicating);
     cluster.await_replication();
@@ -93,6 +95,7 @@ fn secondary(host: u64) -> Config {
 }
 
 #[test]
+#[ignore = "slow"]
 fn former_primary_waits_for_confirmation_and_keeps_its_local_tokens() {
     let mut cluster = joined_datacenters(6, |config| {
         replicating(config);

@@ -39,6 +39,7 @@ fn assert_undecided(cluster: &mut Cluster, hosts: &[u64]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_datacenter_decides_for_itself_and_every_agent_remembers() {
     let mut cluster = joined_datacenters(1, |_| {});
     certify(&mut cluster, &[1, 2, 3, 11, 12], &[4, 13, 14]);
@@ -58,6 +59,7 @@ fn each_datacenter_decides_for_itself_and_every_agent_remembers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn explicit_false_holds_back_the_decision_and_erases_it() {
     let mut cluster = unjoined_datacenters(2, |_| {});
     let disabled = |has_name| NameSettings { is_disabled: true, ..settings(has_name) };
@@ -76,6 +78,7 @@ fn explicit_false_holds_back_the_decision_and_erases_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_with_another_domain_does_not_expect_a_name_that_the_servers_lack() {
     let mut cluster = joined_datacenters(3, |_| {});
     let elsewhere = NameSettings { domain: "example".to_owned(), ..settings(false) };
@@ -105,6 +108,7 @@ fn server_without_the_name_can_return_after_it_has_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn later_server_is_refused_until_it_has_the_name() {
     let mut cluster = unjoined_datacenters(5, |_| {});
     certify(&mut cluster, &[1, 2, 3], &[4]);

@@ -69,7 +69,7 @@ impl<'a> Builds<'a> {
         succeed(build)?;
         let mut test = self.cargo(&["test"]);
         // Some bugs show only in a later seed of the test.
-        test.args(arguments).env("LICTOR_TEST_SWEEPS", "long");
+        test.args(arguments).args(["--", "--include-ignored"]).env("LICTOR_TEST_SWEEPS", "long");
         Ok(test)
     }
 
