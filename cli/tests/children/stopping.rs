@@ -124,16 +124,18 @@ fn every_command_gets_its_grace_period() {
         }
     }
 
-    // Each batch waits for a whole grace period.
-    for batch in runs.chunks(sweep(runs.len(), LAUNCHES.len())) {
-        thread::scope(|scope| {
-            for &(case, launch) in batch {
-                for (name, script) in [("cleans up", CLEANS_UP), ("ignores SIGTERM", IGNORES)] {
+    // A batch of workers that ignore SIGTERM waits for a whole grace period. A worker that cleans up must finish within
+    // that period, so it does not compete with other runs for the processor.
+    let ignoring = ("ignores SIGTERM", IGNORES, sweep(runs.len(), LAUNCHES.len()));
+    for (name, script, batch_len) in [ignoring, ("cleans up", CLEANS_UP, 1)] {
+        for batch in runs.chunks(batch_len) {
+            thread::scope(|scope| {
+                for &(case, launch) in batch {
                     let thread = thread::Builder::new().name(format!("{case:?}, {launch:?}, {name}"));
                     thread.spawn_scoped(scope, move || case.run(launch, script)).unwrap();
                 }
-            }
-        });
+            });
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::harness::{
     Cluster, TIMEOUT, agent_info, config, eventually, get, get_call, put, put_call, start, try_put, value, with_timeout,
 };
 use lictor_core::api::{Call, Consistency, Error, Response};
+use lictor_core::error::CommitFailure;
 use lictor_core::id::{CallId, Index, PeerId};
 use lictor_core::raft::Configuration;
 use lictor_core::rpc::{Body, Envelope};
@@ -130,6 +131,8 @@ async fn write_flood_on_full_disk_loses_nothing_acknowledged() {
     for write in flood {
         match with_timeout("every write is answered", write).await.unwrap() {
             (n, Ok(_)) => acknowledged.push(format!("flood/{n}")),
+            // A write that is in the log waits for space, but only for a few seconds.
+            (_, Err(Error::CannotCommit { cause: CommitFailure::NoSpace(_), .. })) => {}
             (_, Err(error)) => assert_eq!(error, Error::DiskFull),
         }
     }
