@@ -232,7 +232,8 @@ impl Proxy {
         let has_ended = |open: &mut Open| {
             let is_ready = matches!(open.stage, Stage::Answered(..) | Stage::Broken(_));
             let is_complete = is_ready && open.due.is_none_or(|due| due <= now);
-            open.responder.is_closed() || is_complete && !parts.injector.holds_reply(&open.request)
+            let is_abandoned = open.responder.is_closed() && !open.is_paused_write(parts);
+            is_abandoned || is_complete && !parts.injector.holds_reply(&open.request)
         };
         let ended: Vec<Open> = self.open.extract_if(.., has_ended).collect();
         for Open { request, responder, began, stage, alteration, .. } in ended {
@@ -274,6 +275,13 @@ fn answered(request: &Request, reply: Option<&Reply>, response: http::Response<B
 impl Open {
     fn response_bytes(&self) -> usize {
         if let Stage::Answered(response, _) = &self.stage { response.body().len() } else { 0 }
+    }
+
+    /// Returns whether this write waits for its copy to resume. Such a write outlives its connection, because on a busy
+    /// machine the client can time out before the pause stops it.
+    fn is_paused_write(&self, parts: &Parts) -> bool {
+        let is_paused = parts.judge.facts.copies.get(self.request.copy).is_some_and(|process| process.is_paused);
+        is_paused && matches!(self.stage, Stage::Unsent(_)) && !self.request.kind.is_read()
     }
 
     /// Applies the active faults to an unanswered request. Then sends the request to the agent, unless a fault prevents
