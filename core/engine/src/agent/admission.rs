@@ -63,6 +63,7 @@ impl Agent {
                     if own.datacenter.is_none() {
                         self.learn_datacenter_id(from, other);
                     }
+                    self.membership.end_refusal(self.cx.now, from, address.ip());
                     return true;
                 }
                 if *body != Body::Announce {

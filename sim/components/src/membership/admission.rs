@@ -75,6 +75,28 @@ pub(super) fn raft_messages(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
+/// Checks that a member's refusal ends once the member uses the server's log again, and that a stranger's refusal stays.
+pub(super) fn delayed_message(rng: &mut Rng) -> CheckOutcome {
+    const RULE: &str = "admission/delayed-message";
+    const STRANGER: usize = 9;
+    let mut cluster = start(rng)?;
+    let host = cluster.any_host(rng);
+    let own = cluster.identity(host);
+    let heartbeat = Message { term: Term(1), kind: MessageKind::Heartbeat { commit: Index(0), round: Round(1) } };
+    cluster.run(millis(5_000));
+
+    for from in [1 - host, STRANGER] {
+        let packet = Sender::Rebuilt.packet(rng, &own, from, host, Body::Raft(heartbeat.clone()));
+        cluster.feed(host, packet);
+    }
+    let refusals = |cluster: &Cluster| cluster.agents[host].view().identity().refusals.len();
+    same!(RULE, refusals(&cluster), 2, "the refusals after both messages");
+
+    cluster.run(millis(5_000));
+    same!(RULE, refusals(&cluster), 1, "the refusals after five seconds");
+    Ok(())
+}
+
 /// Checks that a leader refuses the calls of another cluster or log without executing them.
 pub(super) fn forwarded_calls(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "admission/calls";

@@ -20,7 +20,7 @@ mod routes;
 mod token_warnings;
 
 tests! {
-    admission: raft_messages, forwarded_calls, empty_server, emptied_founder;
+    admission: raft_messages, delayed_message, forwarded_calls, empty_server, emptied_founder;
     automatic_joins: local_servers, remote_servers, returned_members * 2, client_retries * 2;
     autopilot: replacement * 2;
     bootstrap: obstacles * 3, proposer * 3, promiser * 3;

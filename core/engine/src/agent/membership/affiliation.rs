@@ -18,6 +18,7 @@ use crate::agent::file_tasks::WhenDurable;
 use crate::agent::stored::Stored;
 use crate::disk::file::{FileName, JobOutcome};
 use crate::gossip::{Member, Tags};
+use crate::id::PeerId;
 use crate::identity::cluster::CLUSTER_FILE;
 use crate::identity::{
     Cluster, Event, Identity, LABEL_TAGS, LogIdentity, LogOrigin, PARENT_LOG_TAG, Refusal, Side, prevailing_log,
@@ -188,6 +189,20 @@ impl Membership {
         let refusal = Refusal { name, address, own, other };
         self.show_refusal(cx, &refusal, REFUSAL_SHOWN_FOR);
         refusal
+    }
+
+    /// Lets the refusal of a server end, now that the server shares this server's log. A delayed message can cause a
+    /// refusal after gossip has reported the server's new log.
+    pub(in crate::agent) fn end_refusal(&mut self, now: Instant, server: PeerId, address: IpAddr) {
+        if self.affiliation.refusals.is_empty() {
+            return;
+        }
+        let name = self.view().names.get(&server).cloned();
+        let refusals = self.affiliation.refusals.iter_mut();
+        for (_, until) in refusals.filter(|(refusal, _)| refusal.concerns(name.as_deref(), address)) {
+            // An outdated tag would bring back a removed refusal at once, and log it again.
+            *until = (*until).min(now + RIVAL_SHOWN_FOR);
+        }
     }
 
     fn show_refusal(&mut self, cx: &mut Context, refusal: &Refusal, duration: Duration) {
