@@ -306,7 +306,8 @@ impl Fields<'_> {
     /// Reads a list of objects, skipping `null` elements.
     pub(crate) fn objects<T>(&self, name: &str, read: impl Fn(&Fields<'_>) -> T) -> Vec<T> {
         let Some(value) = self.value(name) else { return Vec::new() };
-        let (path, written) = (self.path_of(name), self.written_path_of(name));
+        let path = self.path_of(name);
+        let written = self.written_path_of(name);
         let elements = self.elements(value, &path).iter().enumerate().filter(|(_, value)| !value.is_null());
         let paths = |at: usize| (format!("{path}[{at}]"), format!("{written}[{at}]"));
         elements.filter_map(|(at, value)| self.as_object(value, paths(at), &read)).collect()

@@ -24,6 +24,9 @@ impl Catalog {
 
     /// Copies the tags of a check's service into the check, for query results.
     pub(in crate::state::store) fn add_service_tags(&self, check: &mut Arc<Check>) {
+        if check.service_id.is_empty() {
+            return;
+        }
         let tags = self.service(&check.node, &check.service_id).and_then(|service| service.tags.as_ref());
         if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
             Arc::make_mut(check).service_tags.clone_from(tags);
