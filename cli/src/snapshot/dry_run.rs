@@ -7,18 +7,19 @@ use std::ffi::OsStr;
 use std::io::Seek as _;
 use std::time::Duration;
 
+use hyper::StatusCode;
 use lictor_core::store::{Contents, Store};
 use serde_json::Value;
 
 use super::{Loaded, load, open_seekable, summary};
-use crate::client::{self, Client, Options};
+use crate::client::{self, Client, Error, Options};
 use crate::error::CommandError;
 use crate::table::table;
 
 /// Prints what a restore of the file `name` would do. `from_datacenter` is the operator's confirmation of its origin.
 pub(super) fn run(options: Options, name: &OsStr, from_datacenter: Option<&str>) -> Result<(), CommandError> {
     let file = open_seekable(name)?;
-    let snapshot = load(&file).map_err(|error| CommandError(format!("Error verifying snapshot: {error}")))?;
+    let mut snapshot = load(&file).map_err(|error| CommandError(format!("Error verifying snapshot: {error}")))?;
     let failed = |why: String| CommandError(format!("Error reading the cluster's current state: {why}"));
     let client = Client::new(options).map_err(|error| failed(error.to_string()))?;
     let cluster = download(&client).map_err(failed)?;
@@ -27,6 +28,12 @@ pub(super) fn run(options: Options, name: &OsStr, from_datacenter: Option<&str>)
     say!("Saved:  {}", describe_age(&snapshot.meta.id));
     if let Some(origin) = &cluster.provenance.origin {
         say!("Target: {origin}");
+    }
+    match has_replica(&client) {
+        // A restore keeps the records that are replicated from the primary datacenter, and ignores those in the file.
+        Ok(true) => snapshot.store = snapshot.store.without_replica(),
+        Ok(false) => {}
+        Err(why) => say!("Cannot tell whether this datacenter would ignore the file's global ACL records: {why}"),
     }
     say!("\n{}", format_changes(&cluster.store.contents(), &snapshot.store.contents()));
     if let Some(left_out) = snapshot.left_out.as_ref().filter(|left_out| !left_out.is_empty()) {
@@ -56,6 +63,16 @@ fn download(client: &Client) -> Result<Loaded, String> {
     client::runtime().and_then(|runtime| runtime.block_on(copy)).map_err(|error| error.to_string())?;
     file.rewind().map_err(|error| error.to_string())?;
     load(&file).map_err(|error| error.to_string())
+}
+
+/// Returns whether the datacenter replicates the tokens of a primary datacenter.
+fn has_replica(client: &Client) -> Result<bool, Error> {
+    match client.call(|api| api.acl().replication()) {
+        Ok(replication) => Ok(replication.replicated_index > 0),
+        // ACLs are disabled.
+        Err(Error::Status { status: StatusCode::UNAUTHORIZED, .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the secret of the token that the agent uses for this command, which may be the agent's default token.

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use lictor_tests::agent::Signal;
-use lictor_tests::cluster::{client, cluster_stat, joining, server_of, wait_for_voters};
+use lictor_tests::cluster::{client, cluster_stat, joining, leader, server_of, wait_for_voters};
 use lictor_tests::{Agent, require, until};
 use serde_json::json;
 
@@ -12,6 +12,7 @@ use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
 use super::operator::run;
 use super::ready::wait_until_ready;
 use super::releases::{LATEST, unpack};
+use super::revocation::replicating_datacenters;
 
 /// The time of day in microseconds in 2023, which no test cluster reaches by writing.
 const CLOCK_INDEX: u64 = 1_700_000_000_000_000;
@@ -125,6 +126,54 @@ fn rebuilt_cluster_repeats_no_index_and_restores_the_lost_clusters_snapshots() {
         highest = write(&rebuilt, "last");
         assert!(highest > first);
     }
+}
+
+#[test]
+fn empty_cluster_is_not_rebuilt_before_it_can_skip_indexes() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let start_held = |name: &str| {
+        let server = Agent::start(&configured(root, server_of(1, name, root), &json!({ "max_protocol": 14 })));
+        wait_until_ready(&server);
+        server
+    };
+    let archive = save(&start_held("lost"), "saved");
+    let held = start_held("s1");
+    let upgraded = Agent::start(&joining([client("s2", root), vec!["-server".to_owned()]].concat(), &held));
+    wait_for_voters(&held, &[&held, &upgraded]);
+    let servers = [held, upgraded];
+    let [held, upgraded] = &servers;
+    until("the upgraded server leads", || {
+        if leader(upgraded, &servers) == Some(1) {
+            return Some(());
+        }
+        held.ask("POST", "/v1/operator/raft/transfer-leader", b"");
+        None
+    });
+
+    let refusal = upgraded.ask("PUT", "/v1/snapshot", &archive);
+    assert_eq!(refusal.status, 503, "{refusal:?}");
+    assert!(refusal.text().contains("s1 supports only protocol version 14"), "{refusal:?}");
+
+    write(upgraded, "own");
+    assert_eq!(restore(upgraded, "?from-datacenter=dc1", &archive), 200, "a cluster with data is not rebuilt");
+    assert_eq!(owner(upgraded), "saved");
+}
+
+#[test]
+fn dry_run_in_a_secondary_datacenter_ignores_global_records() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let [primary, secondary] = replicating_datacenters(root);
+    let file = root.join("primary.snap").display().to_string();
+    token(&primary, "");
+    fs::write(&file, ask(&primary, ROOT, "GET", "/v1/snapshot", "").body).unwrap();
+    assert_eq!(ask(&secondary, ROOT, "PUT", "/v1/acl/token", r#"{"Local": true}"#).status, 200);
+
+    let (status, shown, error) = run(&secondary, &["snapshot", "restore", "-dry-run", "-token", ROOT, &file]);
+    assert_eq!(status, 0, "{error}");
+    let words = shown.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(words.contains("Tokens 0 0 1 0") && !words.contains("Policies"), "{shown}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
@@ -94,9 +95,8 @@ fn mistakes_are_reported_without_secrets() {
     assert!(!agent.output().contains(token.rsplit('.').next().unwrap()));
 }
 
-#[test]
-fn local_token_of_another_datacenter_is_not_revoked_silently() {
-    let directory = tempfile::tempdir().unwrap();
+/// Starts a primary datacenter with the policy `reader`, and a secondary one that has replicated the policy.
+pub(super) fn replicating_datacenters(directory: &Path) -> [Agent; 2] {
     let addresses = [own_address(), own_address()];
     let start = |number: usize| {
         let mut config = acl_config();
@@ -104,18 +104,18 @@ fn local_token_of_another_datacenter_is_not_revoked_silently() {
         config["acl"]["token_ttl"] = "2s".into();
         config["acl"]["enable_token_replication"] = true.into();
         config["acl"]["tokens"]["replication"] = ROOT.into();
-        let mut options = server_of(1, &format!("n{number}"), directory.path());
+        let mut options = server_of(1, &format!("n{number}"), directory);
         options.extend([
             format!("-datacenter=dc{number}"),
             addresses[number - 1].clone(),
             addresses[0].replace("-bind", "-retry-join-wan"),
             "-serf-wan-port=8302".to_owned(),
         ]);
-        let agent = Agent::start(&configured(directory.path(), options, &config));
+        let agent = Agent::start(&configured(directory, options, &config));
         wait_for_tokens(&agent);
         agent
     };
-    let run = |agent: &Agent, line: &str| lictor(agent, directory.path(), &line.split(' ').collect::<Vec<_>>());
+    let run = |agent: &Agent, line: &str| lictor(agent, directory, &line.split(' ').collect::<Vec<_>>());
     let primary = start(1);
     // With one datacenter, an unknown token does not exist, so scripts can repeat a deletion.
     run(&primary, "acl token delete -id=11111111-2222-3333-4444-555555555555").unwrap();
@@ -127,6 +127,14 @@ fn local_token_of_another_datacenter_is_not_revoked_silently() {
             .as_u64()
             .filter(|index| *index > 0)
     });
+    [primary, secondary]
+}
+
+#[test]
+fn local_token_of_another_datacenter_is_not_revoked_silently() {
+    let directory = tempfile::tempdir().unwrap();
+    let [primary, secondary] = replicating_datacenters(directory.path());
+    let run = |agent: &Agent, line: &str| lictor(agent, directory.path(), &line.split(' ').collect::<Vec<_>>());
     let local = json!({ "Local": true, "Policies": [{ "Name": "reader" }] }).to_string();
     let local = ask(&secondary, ROOT, "PUT", "/v1/acl/token", &local);
     let read = || ask(&secondary, &secret(&local), "GET", "/v1/operator/raft/configuration", "").status;

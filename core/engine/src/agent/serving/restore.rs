@@ -11,7 +11,8 @@ impl Agent {
     /// other command unchanged.
     ///
     /// # Errors
-    /// Fails if another cluster's snapshot would replace data, and the operator has not confirmed that.
+    /// Fails if another cluster's snapshot would replace data, and the operator has not confirmed that. Also fails if
+    /// the restore would rebuild a cluster that cannot skip indexes yet.
     pub(super) fn complete_restore(&mut self, command: &mut Command) -> Result<(), Error> {
         let Command::Restore { id, step } = command else { return Ok(()) };
         let (Step::Finish { pieces } | Step::Rebuild { pieces, .. }) = *step else { return Ok(()) };
@@ -31,10 +32,15 @@ impl Agent {
         }
 
         let is_from_other_log = ahead.staged(*id).is_some_and(|image| !ahead.continues(image));
-        if is_from_other_log
-            && self.store.protocol() >= Protocol::V15
-            && let Some(time_of_day) = self.cx.config.time_of_day(self.cx.now)
-        {
+        if !is_from_other_log {
+            return Ok(());
+        }
+        if self.store.protocol() < Protocol::V15 {
+            // A cluster with data has issued its own fencing tokens, and may need a restore in the middle of an upgrade.
+            let must_wait = self.cx.config.protocol >= Protocol::V15 && !ahead.has_data();
+            return if must_wait { Err(self.not_yet(Protocol::V15)) } else { Ok(()) };
+        }
+        if let Some(time_of_day) = self.cx.config.time_of_day(self.cx.now) {
             *step = Step::Rebuild { pieces, min_index: index_at(time_of_day) };
         }
         Ok(())

@@ -120,7 +120,7 @@ impl Provenance {
 impl Store {
     /// Returns whether a restore could destroy anything that a new cluster lacks. Agents register their nodes and
     /// services again, and a restore keeps the tokens that are replicated from the primary datacenter.
-    pub(super) fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         if self.kv_len() > 0 || self.sessions().next().is_some() || self.queries.after(None).next().is_some() {
             return true;
         }

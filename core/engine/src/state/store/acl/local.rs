@@ -162,7 +162,8 @@ impl Store {
     }
 
     /// Returns the store without the tokens, policies and roles that were replicated from the primary datacenter.
-    pub(crate) fn without_replica(self) -> Self {
+    #[must_use]
+    pub fn without_replica(self) -> Self {
         Self { tokens: Tokens::default().with_own_records_of(&self.tokens, self.tokens.changed).into(), ..self }
     }
 }
