@@ -98,12 +98,13 @@ fn list(args: Args) -> Result<ExitCode, CommandError> {
         let titles = titles.iter().map(|title| (*title).to_owned()).collect();
         show!("{}", table(&std::iter::once(titles).chain(members.iter().copied().map(row)).collect::<Vec<_>>()));
         // Skip the note about protocol versions for the WAN pool, because each datacenter has its own active version.
-        if args.versions
-            && !args.wan
-            && args.filter.is_empty()
-            && let Some(reason) = protocol_in_force(&client).and_then(|in_force| versions::held_back(&all, in_force))
-        {
-            say!("\n{reason}");
+        if args.versions && !args.wan && args.filter.is_empty() {
+            match protocol_in_force(&client).map(|in_force| versions::held_back(&all, in_force)) {
+                Some(Some(reason)) => say!("\n{reason}"),
+                Some(None) => {}
+                // Silence would suggest that the newest version is active.
+                None => hint::hint("To see whether the newest protocol is active, ask a server with agent:read."),
+            }
         }
     }
     if all.is_empty() && !args.filter.is_empty() {

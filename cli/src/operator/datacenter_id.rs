@@ -39,7 +39,8 @@ pub(super) fn run(Args { data_dir }: Args) -> Result<(), CommandError> {
         let directory = data_dir.display();
         let why = format!(
             "{directory} is not the data directory of a client agent that has joined a cluster: run this command on a client \
-             agent's machine, with that agent's data_dir. While the servers run, `lictor status` also shows the ID"
+             agent's machine, with that agent's data_dir. `lictor status` and `lictor snapshot inspect -detailed` also show \
+             the ID"
         );
         return Err(CommandError::error(why));
     };

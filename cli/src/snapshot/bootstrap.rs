@@ -31,7 +31,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "path")]
     data_dir: PathBuf,
     /// Datacenter ID of the lost Lictor cluster, so that its client agents accept the new servers. To find the ID, run
-    /// `lictor operator datacenter-id` on a client agent.
+    /// `lictor operator datacenter-id` on a client agent, or `lictor snapshot inspect -detailed`.
     #[arg(long, value_name = "UUID", value_parser = Uuid::try_parse)]
     datacenter_id: Option<Uuid>,
     /// Name of the datacenter that saved the snapshot, if this server belongs to another one. Use it to clone or rename
@@ -62,6 +62,8 @@ fn bootstrap(args: Args) -> Result<(), CommandError> {
     options.datacenter_id = args.datacenter_id;
     options.min_index = args.bump_index.map(|count| Index(store.visible_index().0.saturating_add(count)));
     options.saved_by = provenance.origin.as_ref().and_then(|origin| origin.id);
+    // A clone or a renamed datacenter needs a new ID.
+    let omitted_id = options.saved_by.filter(|_| args.datacenter_id.is_none() && args.from_datacenter.is_none());
 
     let directory = args.data_dir.display();
     let refused = |why: String| CommandError(format!("Error bootstrapping {directory}: {why}"));
@@ -94,6 +96,12 @@ fn bootstrap(args: Args) -> Result<(), CommandError> {
     }
     if let (Some(id), Some(origin)) = (unknown_id, &provenance.origin) {
         complain!("Warning: the snapshot has no node with this server's ID {id}. It was saved by {origin}.");
+    }
+    if let Some(id) = omitted_id.filter(|_| credentials.is_none()) {
+        complain!(
+            "Warning: the servers will get a new datacenter ID, which the lost cluster's client agents and other \
+             datacenters refuse. To keep the ID, start each server once with -datacenter-id={id}."
+        );
     }
     if ends_enrollment {
         complain!(

@@ -48,7 +48,11 @@ pub(super) fn run(options: Options, name: &OsStr, from_datacenter: Option<&str>)
         (Some(_), None) => Ok(()),
         (None, _) => cluster.provenance.admit(&snapshot.provenance).map_err(|error| error.to_string()),
     };
-    if let Err(why) = verdict {
+    let needed = snapshot.store.protocol();
+    // Consul's format has no protocol version.
+    if snapshot.left_out.is_none() && cluster.left_out.is_none() && needed > cluster.store.protocol() {
+        say!("The restore would fail: the snapshot requires protocol version {needed}, which is not active yet.");
+    } else if let Err(why) = verdict {
         say!("The restore would fail: {why}.");
         say!("Consul, and a cluster of Lictor 0.7.0 or earlier, would not refuse the file.");
     }

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use lictor_test_require::require_program;
 use lictor_tests::agent::server_options;
+use lictor_tests::cluster::{client, joining, server_of};
 use lictor_tests::{Agent, binary, until};
 use serde_json::{Value, json};
 
@@ -147,6 +148,19 @@ fn terminal_shows_a_hint_when_a_command_did_nothing() {
     }
     let deleted = with_binary(&agent, "script", &["-qec", "\"$LICTOR\" kv delete a/b", "/dev/null"]);
     assert_eq!(deleted.1.trim_end(), "Success! Deleted key: a/b");
+}
+
+#[test]
+fn client_agent_says_that_only_a_server_knows_the_active_protocol() {
+    if !require_program("script") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let server = Agent::start(&server_of(1, "s1", directory.path()));
+    let agent = Agent::start(&joining(client("c1", directory.path()), &server));
+    assert_hint(&agent, "members -versions", "ask a server");
+    let (_, shown) = with_binary(&server, "script", &["-qec", "\"$LICTOR\" members -versions", "/dev/null"]);
+    assert!(shown.contains("s1") && !shown.contains("Hint"), "{shown}");
 }
 
 #[test]

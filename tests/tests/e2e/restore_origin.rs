@@ -161,6 +161,48 @@ fn empty_cluster_is_not_rebuilt_before_it_can_skip_indexes() {
 }
 
 #[test]
+fn dry_run_refuses_only_a_file_of_an_inactive_protocol() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let held = Agent::start(&configured(root, server_of(1, "held", root), &json!({ "max_protocol": 14 })));
+    wait_until_ready(&held);
+    let newer = start("newer", root, &[]);
+    let file = root.join("saved.snap").display().to_string();
+
+    for (source, target, format, fails) in
+        [(&newer, &held, "lictor", true), (&newer, &held, "consul", false), (&held, &newer, "lictor", false)]
+    {
+        write(source, "saved");
+        assert_eq!(run(source, &["snapshot", "save", "-format", format, &file]).0, 0);
+        let (status, shown, error) = run(target, &["snapshot", "restore", "-dry-run", "-from-datacenter=dc1", &file]);
+        assert_eq!((status, shown.contains("would fail")), (0, fails), "{format}: {shown}{error}");
+        let (status, _, error) = run(target, &["snapshot", "restore", "-from-datacenter=dc1", &file]);
+        assert_eq!(status != 0, fails, "{format}: {error}");
+    }
+}
+
+#[test]
+fn bootstrap_says_how_to_keep_an_omitted_datacenter_id() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let lost = start("lost", root, &[]);
+    let file = root.join("saved.snap").display().to_string();
+    fs::write(&file, save(&lost, "saved")).unwrap();
+    let id = cluster_stat(&lost, "datacenter_id");
+    let keep = format!("-datacenter-id={id}");
+
+    for (name, option, warns) in
+        [("omitted", "-bump-index=5000", true), ("kept", &keep, false), ("clone", "-from-datacenter=dc1", false)]
+    {
+        let data_dir = format!("-data-dir={}", root.join(name).display());
+        let (status, _, error) = run(&lost, &["snapshot", "bootstrap", &data_dir, option, &file]);
+        assert_eq!((status, error.contains(&keep)), (0, warns), "{name}: {error}");
+    }
+    let rebuilt = start("omitted", root, &[&keep]);
+    assert_eq!((owner(&rebuilt), cluster_stat(&rebuilt, "datacenter_id")), ("saved".to_owned(), id));
+}
+
+#[test]
 fn dry_run_in_a_secondary_datacenter_ignores_global_records() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
