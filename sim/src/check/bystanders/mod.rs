@@ -79,6 +79,9 @@ pub(crate) struct Bystanders {
     stale_answers: BTreeMap<usize, (Instant, Instant)>,
     /// The servers that were disconnected or restarted while the log had no ID, and have not caught up since.
     reconnected: BTreeSet<usize>,
+    /// The delay of the duplicates that were in transit when each server started, until it has caught up. They are new to
+    /// that server, and staleness counts from a message's arrival.
+    duplicate_delays: BTreeMap<usize, Duration>,
     /// The state of the report about each host that is down.
     failures: BTreeMap<usize, Failure>,
 }
@@ -211,6 +214,7 @@ impl Bystanders {
         let missing = agent.store().index().next();
         if missing > world.record.model.applied() {
             self.reconnected.remove(&host);
+            self.duplicate_delays.remove(&host);
             return Ok(());
         }
         let is_bystander = self.connections.is_bystander(world, host);
@@ -231,8 +235,9 @@ impl Bystanders {
         if view.index() != agent.store().index() {
             return Ok(());
         }
+        let in_transit = IN_TRANSIT + self.duplicate_delays.get(&host).copied().unwrap_or_default();
         require!(
-            outdated_for <= meta.last_contact + meta.last_contact / 20 + IN_TRANSIT
+            outdated_for <= meta.last_contact + meta.last_contact / 20 + in_transit
                 || exempts("bystander/staleness-reported", self.reconnected.contains(&host)),
             "bystander/staleness-reported",
             [Host(host), Entry(missing)],
@@ -329,6 +334,7 @@ impl Checker for Bystanders {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         self.sample(world, world.leader());
         self.note_disconnection(world, host);
+        self.duplicate_delays.insert(host, world.net.duplicate_delay(world.now()));
         self.check_commits(world, host)
     }
 

@@ -29,6 +29,8 @@ pub struct Net {
     narrow: Vec<Narrow>,
     /// The active message duplication faults. Each entry is the delay after which that fault delivers the duplicate.
     duplications: Vec<Duration>,
+    /// The last arrival of a duplicate, for each delay of those faults.
+    duplicated_until: BTreeMap<Duration, Instant>,
     /// The hosts with limited inbound bandwidth. Each entry holds the rate in bytes per second, and the time at which
     /// the last queued frame finishes transmitting.
     throttled: BTreeMap<usize, (u64, Instant)>,
@@ -113,6 +115,7 @@ impl Net {
             lossy_phases: Vec::new(),
             narrow: Vec::new(),
             duplications: Vec::new(),
+            duplicated_until: BTreeMap::new(),
             throttled: BTreeMap::new(),
             blocked_ports: Vec::new(),
             filters: Vec::new(),
@@ -242,17 +245,19 @@ impl Net {
         }
         let departure = departure + slower.min(MAX_NARROW_DELAY);
         let duplicate = sum(self.plan.duplicate_ppm, |w| w.duplicate_ppm, &self.lossy_phases);
-        let first = Some(self.arrival(departure, from, to));
+        let first = self.arrival(departure, from, to);
         let mut second = self.rng.chance_ppm(duplicate).then(|| self.arrival(departure, from, to));
         if let Some(after) = self.duplications.first() {
-            second = first.map(|first| first + *after);
+            second = Some(first + *after);
+            let until = self.duplicated_until.entry(*after).or_default();
+            *until = (first + *after).max(*until);
         }
 
         let link = &mut self.links[from * self.hosts + to];
         if self.plan.in_order && link.last > now + link.latency + Duration::from_micros(self.plan.jitter_us) {
             link.queued_until = link.last;
         }
-        Fate { arrivals: [first, second], damaged: self.rng.chance_ppm(self.plan.damage_ppm) }
+        Fate { arrivals: [Some(first), second], damaged: self.rng.chance_ppm(self.plan.damage_ppm) }
     }
 
     /// Applies the blocked ports and the filters for a type of message to the fate of one such message.
@@ -399,6 +404,11 @@ impl Net {
         }
     }
 
+    /// Returns the longest delay that a duplication fault has given to a message that is still in transit.
+    pub(crate) fn duplicate_delay(&self, now: Instant) -> Duration {
+        self.duplicated_until.iter().rfind(|(_, until)| **until >= now).map_or_default(|(delay, _)| *delay)
+    }
+
     /// Returns whether any link or port is blocked.
     pub(crate) fn is_cut(&self) -> bool {
         self.links.iter().any(|link| link.blocked > 0) || !self.blocked_ports.is_empty()
@@ -483,6 +493,8 @@ mod tests {
         assert!(fates.iter().all(|[first, second]| first.map(|first| first + after) == *second));
         net.end_duplication(after);
         assert_eq!(arrivals(&mut net, 100).len(), 100);
+        assert_eq!(net.duplicate_delay(Instant::from_millis(999)), after);
+        assert_eq!(net.duplicate_delay(Instant::from_millis(2_000)), Duration::ZERO);
     }
 
     #[test]

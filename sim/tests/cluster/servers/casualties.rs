@@ -43,6 +43,15 @@ fn replaced_machine_that_returns_harms_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn restarted_server_counts_its_staleness_from_a_late_duplicate() {
+    let restarts =
+        ["9.5s", "10.7s", "11.9s"].map(|at| format!(r#"{{ "at": "{at}", "crash": "follower", "for": "499ms" }}"#));
+    let faults = format!(r#"{{ "at": "8s", "echo": true, "after": "900ms", "for": "5s" }}, {}"#, restarts.join(", "));
+    passes(3, "api", "13s", &faults, "bystander/staleness-reported");
+}
+
+#[test]
 fn machine_that_stays_down_after_a_blackout_fails() {
     passes(sweep(1, 3), "mixed", "63s", r#"{ "at": "10s", "blackout": "AGENT", "for": "53s" }"#, "casualty/node-fails");
 }
