@@ -1,11 +1,10 @@
 //! Generates the largest and the most expansive inputs of every route and form. The routes come from the route table,
-//! their fields from the parsers' source, and the forms from the pages of the web UI.
+//! their fields from the OpenAPI description, and the forms from the pages of the web UI.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::Path;
 
 use lictor_tests::Agent;
+use serde_json::Value;
 
 use super::{Input, ROOT, WRITER, status};
 
@@ -18,23 +17,24 @@ fn list(item: &str, count: usize) -> String {
     format!("[{}{item}]", format!("{item},").repeat(count - 1))
 }
 
-/// Adds the list and map fields that the parsers in `folder` read, each with its most expansive value.
-fn find_fields(folder: &Path, fields: &mut BTreeSet<(String, String)>) {
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            find_fields(&path, fields);
-            continue;
-        }
-        let source = fs::read_to_string(path).unwrap();
-        for reader in [".objects(\"", ".texts(\"", ".check_ids(\"", ".lists(\"", ".pairs(\""] {
-            let value = || match reader {
-                ".objects(\"" => list("{}", 16_000),
-                // Each of the wrong values causes an error that names the key.
-                ".lists(\"" | ".pairs(\"" => format!(r#"{{"{}":{}}}"#, "k".repeat(400_000), list("0", 20_000)),
-                _ => list(r#""""#, 130_000),
-            };
-            fields.extend(between(&source, reader, "\"").map(|name| (name.to_owned(), value())));
-        }
+/// Adds the list and map fields in a part of the OpenAPI description, each with its most expansive value.
+fn find_fields(part: &Value, fields: &mut BTreeSet<(String, String)>) {
+    for (name, schema) in part["properties"].as_object().into_iter().flatten() {
+        let value = match &schema["items"] {
+            items if items["type"] == "string" => list(r#""""#, 130_000),
+            Value::Object(_) => list("{}", 16_000),
+            // Each of the wrong values causes an error that names the key.
+            _ if schema["additionalProperties"].is_object() => {
+                format!(r#"{{"{}":{}}}"#, "k".repeat(400_000), list("0", 20_000))
+            }
+            _ => continue,
+        };
+        fields.insert((name.clone(), value));
+    }
+    match part {
+        Value::Object(members) => members.values().for_each(|member| find_fields(member, fields)),
+        Value::Array(items) => items.iter().for_each(|item| find_fields(item, fields)),
+        _ => {}
     }
 }
 
@@ -45,7 +45,7 @@ fn route_urls() -> BTreeSet<String> {
 
 pub(super) fn of_routes(agent: &Agent) -> Vec<Input> {
     let mut fields = BTreeSet::new();
-    find_fields(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../http/api/src"), &mut fields);
+    find_fields(&agent.get("/v1/openapi.json").json(), &mut fields);
     let mut inputs = Vec::new();
     for url in route_urls() {
         inputs.push(Input::new("GET", format!("{url}&{}", "tag=a&".repeat(10_000)), ""));
