@@ -8,6 +8,7 @@ use lictor_core::config::{Config, DATACENTER_ID_TAG, OTHER_DATACENTER_TAG};
 use lictor_core::id::PeerId;
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::raft::Configuration;
+use lictor_core::status::Kind;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, in_datacenter, peer_id, server, wan_address};
 use lictor_tests::sweep;
@@ -90,6 +91,12 @@ fn first_three() -> BTreeSet<PeerId> {
     [1, 2, 3].map(peer_id).into()
 }
 
+/// Returns whether server `n` warns that a datacenter is unreachable.
+fn misses_datacenter(cluster: &mut Cluster, n: u64) -> bool {
+    cluster.inspect();
+    cluster.agent(n).conditions().iter().any(|condition| condition.kind == Kind::Datacenter)
+}
+
 /// Starts two datacenters whose servers know each other's datacenter IDs.
 fn with_known_ids(seed: u64) -> Cluster {
     let mut cluster = joined_datacenters(seed, |_| {});
@@ -163,6 +170,35 @@ fn conflicting_newcomer_that_joins_at_startup_is_reported_soon() {
         };
         [1, 2, 3, 11, 12, 13].iter().all(|n| cluster.has_reported(*n, is_match))
     });
+    for n in [1, 11] {
+        assert!(!misses_datacenter(&mut cluster, n), "the original servers still answer");
+    }
+}
+
+#[test]
+fn datacenter_rebuilt_with_a_new_id_is_reported_as_unreachable() {
+    let mut cluster = with_known_ids(8);
+    let id = cluster.agent(11).datacenter_ids().find(|(name, _)| *name == "dc1").unwrap().1;
+    (1..=4).for_each(|n| cluster.wipe(n));
+    cluster.wait_for("the former servers have failed", SECOND * 300, |cluster| cluster.live_servers(11) == 3);
+    let successor = |n: u64, datacenter_id| {
+        let config = in_datacenter("elsewhere", expecting_server(20 + n, 3));
+        Config { name: format!("n{n}"), datacenter: "dc1".to_owned(), datacenter_id, ..config }
+    };
+
+    (1..=3).for_each(|n| cluster.start(successor(n, None)));
+    (22..=23).for_each(|n| cluster.join(n, 21));
+    assert_eq!(cluster.join_wan(21, 11), Ok(Response::Joined(1)));
+    cluster.wait_for("no server is listed as failed", SECOND * 120, |cluster| {
+        let members = cluster.wan_members(11);
+        members.len() == 6
+            && members.iter().filter(|member| member.tags.contains_key(OTHER_DATACENTER_TAG)).count() == 3
+    });
+    assert!(misses_datacenter(&mut cluster, 11));
+
+    (1..=3).for_each(|n| cluster.start(successor(n, Some(id))));
+    cluster.wait_for("it gets calls", SECOND * 60, |cluster| !cluster.servers_of(11, "dc1").is_empty());
+    assert!(!misses_datacenter(&mut cluster, 11));
 }
 
 #[test]

@@ -430,10 +430,14 @@ impl Wan {
         names
     }
 
-    /// Returns the remote datacenters whose servers have all failed, or have not answered since this server restarted.
+    /// Returns the remote datacenters whose servers have all failed, have been replaced by servers with another
+    /// datacenter ID, or have not answered since this server restarted.
     pub(super) fn unreachable(&self, cx: &Context) -> BTreeSet<&str> {
         let failed = self.pool().filter(|member| member.status() == Status::Failed);
         let mut names: BTreeSet<&str> = failed.filter_map(|member| self.names.datacenter_of(member)).collect();
+        // A replacement with the same node name hides the failed member.
+        let outsiders = self.pool().filter(|member| member.status() != Status::Left && self.names.is_reported(member));
+        names.extend(outsiders.filter_map(claimed_datacenter));
         if !self.former.is_empty() {
             names.extend(self.names.unmet_for(cx.now, REJOIN_GRACE));
         }
