@@ -95,6 +95,36 @@ fn floods_end_with_a_verdict() {
 }
 
 #[test]
+fn loop_that_load_may_have_hidden_is_run_again_alone() {
+    if !require_program("python3") {
+        return;
+    }
+    // The sleep stands in for the load. The program exits once a series of requests has been fast enough to raise doubt.
+    let script = "import os, socket, sys, time
+host, port = os.environ['CONSUL_HTTP_ADDR'].split(':')
+s = socket.create_connection((host, port))
+def call():
+    s.sendall(b'GET /v1/missing HTTP/1.1\\r\\n\\r\\n'); s.recv(999)
+marker = 'ran-' + os.environ['LICTOR_RUN_SEED']
+while sys.argv[1] == 'spins' and os.path.exists(marker):
+    call()
+open(marker, 'w')
+while True:
+    began = time.monotonic()
+    for _ in range(120):
+        call(); time.sleep(0.012)
+    if time.monotonic() < began + 3: break
+    time.sleep(0.3)";
+    let run = |mode| {
+        let options = ["test", "--seeds=0..2", "--copies=1", "--faults=none", "--duration=5m", "--no-shrink"];
+        start("", &[&options[..], &["--", "python3", "-c", script, mode]].concat())
+    };
+    let (faulty, twin) = (run("spins"), run("sleeps"));
+    faulty.finish().expect(1, "FAILED busy-loop");
+    twin.finish().expect(0, "PASSED");
+}
+
+#[test]
 fn open_reads_of_large_prefixes_are_limited() {
     if !require_program("python3") {
         return;

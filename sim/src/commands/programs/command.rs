@@ -14,10 +14,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::args::TestArgs;
 use super::batch::run_all;
 use super::faults::Plan;
-use super::judge::Verdict;
+use super::judge::{RuleName, Verdict};
 use super::program::Program;
 use super::report::{self, Failure, RunSummary, Summary};
-use super::run::Outcome;
+use super::run::{Outcome, run};
 use super::shrink::{REPEATS, Shrunk, shrink};
 use super::text::count;
 use crate::interrupt::{self, is_interrupted};
@@ -32,6 +32,8 @@ struct Results {
     notes: BTreeSet<String>,
     /// The first run of each distinct failure.
     failures: Vec<Outcome>,
+    /// The passing run that came closest to a busy loop, and the interval at which it repeated a request.
+    doubtful: Option<(Duration, Plan)>,
     wants_locks: bool,
     has_locks: bool,
     has_watched_write: bool,
@@ -49,8 +51,33 @@ impl Results {
         self.wants_locks |= outcome.wants_locks;
         self.has_locks |= outcome.has_locks;
         self.has_watched_write |= outcome.has_watched_write;
+        if let Some(interval) = outcome.doubtful_interval.filter(|_| outcome.verdict.is_none())
+            && self.doubtful.as_ref().is_none_or(|(shortest, _)| interval < *shortest)
+        {
+            self.doubtful = Some((interval, outcome.plan.clone()));
+        }
         if outcome.verdict.is_some() && !self.failures.iter().any(|known| is_same_failure(known, &outcome)) {
             self.failures.push(outcome);
+        }
+    }
+
+    /// Repeats the run that came closest to a busy loop, without the load of other runs. A failure replaces the first result.
+    fn settle_doubt(&mut self, program: &Program) {
+        let Some((interval, plan)) = self.doubtful.take() else { return };
+        if self.failures.iter().any(|failure| failure.rule() == Some(RuleName::BusyLoop)) {
+            return;
+        }
+        let (name, interval) = (plan.name(), interval.as_millis());
+        complain!(
+            "running {name} again alone, because it repeated a request every {interval} ms, which may be a busy loop"
+        );
+        let outcome = run(program, &plan, |_| is_interrupted());
+        if !outcome.is_stopped {
+            complain!("{}", RunSummary::of(&outcome));
+        }
+        if outcome.verdict.is_some() {
+            self.runs.retain(|run| (run.seed, &run.file) != (plan.seed, &plan.file));
+            self.add(outcome);
         }
     }
 
@@ -177,7 +204,11 @@ fn run_seeds(args: &TestArgs, program: &Program, given: Option<&[Plan]>) -> Resu
         },
     );
     bar.finish_and_clear();
-    results.into_inner().expect("no thread panics while it holds the results")
+    let mut results = results.into_inner().expect("no thread panics while it holds the results");
+    if total > 1 && args.jobs() > 1 && !is_over.into_inner() && !is_interrupted() {
+        results.settle_doubt(program);
+    }
+    results
 }
 
 fn progress_bar(bar: ProgressBar, template: &str) -> ProgressBar {

@@ -52,6 +52,8 @@ pub(super) struct Outcome {
     pub(super) cause: Option<String>,
     /// The rules that had something to check.
     pub(super) checked: BTreeSet<RuleName>,
+    /// The shortest interval at which a request was repeated, if load on the machine may have hidden a busy loop.
+    pub(super) doubtful_interval: Option<Duration>,
     pub(super) takeovers: usize,
     /// Whether any copy tried to acquire a lock.
     pub(super) wants_locks: bool,
@@ -73,6 +75,7 @@ impl Outcome {
             effective: Vec::new(),
             cause: None,
             checked: BTreeSet::new(),
+            doubtful_interval: None,
             takeovers: 0,
             wants_locks: false,
             has_locks: false,
@@ -224,6 +227,7 @@ impl<'a> Run<'a> {
             is_stopped: self.is_stopped && judge.verdict.is_none(),
             checked: judge.checked(),
             cause: judge.cause(),
+            doubtful_interval: judge.doubtful_interval(),
             verdict: judge.verdict,
             duration: judge.facts.now,
             fired: injector.fired(),

@@ -1,7 +1,8 @@
 //! The rule `busy-loop`: the program under test must pause before it repeats a request that achieved nothing.
 //!
 //! The rule does not use the request rate. It measures the gap between a response and the repeated request. Load on the
-//! machine can only lengthen that gap, so a program that sleeps is never reported by mistake.
+//! machine can only lengthen that gap, so a program that sleeps is never reported by mistake. Load can hide a loop,
+//! so the rule also reports the fastest repetition that it did not count as one. The command repeats that run alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,6 +37,9 @@ const SLOW_RESPONSE: Duration = Duration::from_millis(100);
 const REPETITIONS: u32 = 50;
 const LEAST_DURATION: Duration = Duration::from_secs(1);
 
+/// The longest mean interval between repetitions at which load may have hidden a busy loop.
+const DOUBTFUL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// How long an instance of the tested program may poll without pausing. Polling here means repeating a successful,
 /// non-blocking request. The limit is high, because a batch job may reread the same setting for each item that it
 /// processes.
@@ -60,11 +64,21 @@ struct Series {
     waited: Duration,
     /// Whether the last request has been answered and not yet repeated.
     is_waiting: bool,
+    /// The number of repetitions since `began`, and the number of those that count as immediate.
+    repeated: u32,
     unpaused: u32,
     /// The index of the last response, or 0.
     index: u64,
     /// How long this series of repeated requests must last before it can count as a busy loop.
     limit: Duration,
+}
+
+impl Series {
+    /// Returns the mean interval between the repetitions, if the series would be a busy loop but for its short pauses.
+    fn doubtful_interval(&self, now: Duration) -> Option<Duration> {
+        let is_long = self.repeated >= REPETITIONS && now >= self.began + self.limit;
+        is_long.then(|| (now - self.began) / self.repeated).filter(|interval| *interval <= DOUBTFUL_INTERVAL)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -80,11 +94,14 @@ struct State {
 }
 
 #[derive(Debug)]
-pub(super) struct BusyLoop(Vec<State>);
+pub(super) struct BusyLoop {
+    copies: Vec<State>,
+    fastest: Option<Duration>,
+}
 
 impl BusyLoop {
     pub(super) fn new(copies: usize) -> Self {
-        Self(vec![State::default(); copies])
+        Self { copies: vec![State::default(); copies], fastest: None }
     }
 }
 
@@ -102,6 +119,7 @@ impl State {
         }
         if answer.meaning == Meaning::Applied && matches!(request.kind, Kind::Write | Kind::Acquire) {
             for series in self.series.values_mut() {
+                series.repeated = series.repeated.saturating_sub(REPETITIONS_PER_WRITE);
                 series.unpaused = series.unpaused.saturating_sub(REPETITIONS_PER_WRITE);
             }
             return;
@@ -118,14 +136,15 @@ impl State {
             self.series.retain(|_, series| now < series.answered + LONG_PAUSE && series.unpaused > 0);
         }
         let previous = previous.filter(|series| series.digest == answer.digest);
-        let (began, unpaused) = previous.map_or((now, 0), |series| (series.began, series.unpaused));
+        let (began, repeated, unpaused) =
+            previous.map_or((now, 0, 0), |series| (series.began, series.repeated, series.unpaused));
         let is_success = matches!(answer.meaning, Meaning::Applied | Meaning::Data(_));
         let is_plain = is_success && request.kind != Kind::Watch && answer.index != Some(0);
         let limit = if is_plain { LEAST_POLLING } else { LEAST_DURATION };
         let (digest, text, waited) = (answer.digest, answer.text.clone(), self.waited);
         self.series.insert(
             request.resource,
-            Series { began, answered: now, digest, text, waited, is_waiting: true, unpaused, index, limit },
+            Series { began, answered: now, digest, text, waited, is_waiting: true, repeated, unpaused, index, limit },
         );
     }
 
@@ -135,16 +154,17 @@ impl State {
             return Ok(());
         };
         series.is_waiting = false;
+        series.repeated += 1;
         let gap = now - series.answered;
         let pause = gap.saturating_sub(self.waited - series.waited);
         if is_outdated(request, series.index) {
             if gap < OUTDATED_PAUSE {
                 series.unpaused += 1;
             } else {
-                (series.began, series.unpaused) = (now, series.unpaused / 2);
+                (series.began, series.repeated, series.unpaused) = (now, 0, series.unpaused / 2);
             }
         } else if gap > LONG_PAUSE {
-            (series.began, series.unpaused) = (now, 0);
+            (series.began, series.repeated, series.unpaused) = (now, 0, 0);
         } else if pause < PAUSE {
             series.unpaused += 1;
         } else if pause > CLEAR_PAUSE {
@@ -166,10 +186,16 @@ impl State {
 impl Rule for BusyLoop {
     fn observe(&mut self, facts: &Facts, event: Event<'_>, _: &mut BTreeSet<String>) -> Result<(), Verdict> {
         match event {
-            Event::Started(copy) => self.0[copy] = State::default(),
-            Event::Request(request) => return self.0[request.copy].handle_request(facts.now, request),
+            Event::Started(copy) => self.copies[copy] = State::default(),
+            Event::Request(request) => {
+                let state = &mut self.copies[request.copy];
+                state.handle_request(facts.now, request)?;
+                let interval =
+                    state.series.get(&request.resource).and_then(|series| series.doubtful_interval(facts.now));
+                self.fastest = self.fastest.into_iter().chain(interval).min();
+            }
             Event::Answer(request, answer, took) => {
-                self.0[request.copy].handle_answer(facts.now, request, answer, took);
+                self.copies[request.copy].handle_answer(facts.now, request, answer, took);
             }
             _ => {}
         }
@@ -181,6 +207,10 @@ impl Rule for BusyLoop {
             let wait = if series.is_waiting { LONG_PAUSE } else { LEAST_DURATION };
             series.unpaused >= REPETITIONS / 5 && facts.now < series.answered + wait
         };
-        !self.0.iter().flat_map(|state| state.series.values()).any(is_growing)
+        !self.copies.iter().flat_map(|state| state.series.values()).any(is_growing)
+    }
+
+    fn doubtful_interval(&self) -> Option<Duration> {
+        self.fastest
     }
 }

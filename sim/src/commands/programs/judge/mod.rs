@@ -220,6 +220,12 @@ impl Judge {
             self.rules.iter().any(|(name, rule)| *name == Some(RuleName::BusyLoop) && !rule.is_settled(&self.facts));
     }
 
+    /// See [`Rule::doubtful_interval`].
+    pub(super) fn doubtful_interval(&self) -> Option<Duration> {
+        let mut rules = self.rules.iter().filter(|(name, _)| name.is_none_or(|name| !self.muted.contains(&name)));
+        rules.find_map(|(_, rule)| rule.doubtful_interval())
+    }
+
     /// Returns the fault-free time within which the rules must reach a verdict.
     fn recovery_limit(&self) -> Duration {
         MAX_CALM + longest_sleep(self.settings.patience) + self.facts.disruption

@@ -64,6 +64,11 @@ pub(super) trait Rule: fmt::Debug {
     fn is_settled(&self, _facts: &Facts) -> bool {
         true
     }
+
+    /// Returns the shortest interval at which a request was repeated, if load on the machine may have hidden a violation.
+    fn doubtful_interval(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// The reason why a run ends early.

@@ -240,6 +240,21 @@ fn short_burst_is_busy_only_if_its_requests_fail() {
 }
 
 #[test]
+fn short_pauses_leave_doubt_unless_the_program_makes_progress() {
+    for (pause_ms, writes, is_doubtful) in [(15, false, true), (60, false, false), (15, true, false)] {
+        let mut scene = Scene::new(TTL);
+        for _ in 0..100 {
+            scene.call(&request(1, Kind::Read), Meaning::Transient);
+            if writes {
+                scene.call(&request(1, Kind::Write), Meaning::Applied);
+            }
+            scene.pass(pause_ms);
+        }
+        assert_eq!((scene.broken(), scene.0.doubtful_interval().is_some()), (None, is_doubtful), "{pause_ms} ms");
+    }
+}
+
+#[test]
 fn watch_dropped_after_error_produces_a_note() {
     for (is_repeated, notes) in [(true, 0), (false, 1)] {
         let mut scene = Scene::new(TTL);
