@@ -109,6 +109,8 @@ fn list(args: Args) -> Result<ExitCode, CommandError> {
     }
     if all.is_empty() && !args.filter.is_empty() {
         hint::hint(format_args!("No member matches the filter {:?}.", args.filter));
+    } else if all.is_empty() && args.wan {
+        hint::hint(format_args!("There are no members. Only a server lists the WAN pool. {}", hint::HIDDEN_BY_ACLS));
     } else if all.is_empty() {
         hint::hint(format_args!("There are no members. {}", hint::HIDDEN_BY_ACLS));
     } else if members.is_empty() {

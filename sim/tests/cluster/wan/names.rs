@@ -195,6 +195,9 @@ fn datacenter_rebuilt_with_a_new_id_is_reported_as_unreachable() {
             && members.iter().filter(|member| member.tags.contains_key(OTHER_DATACENTER_TAG)).count() == 3
     });
     assert!(misses_datacenter(&mut cluster, 11));
+    assert_eq!(cluster.datacenters(11), ["dc2", "dc1"]);
+    let lost = cluster.ask_in(14, "dc1", get("k", Consistency::Default));
+    assert_eq!(lost, Err(Error::DatacenterUnreachable("dc1".to_owned())));
 
     (1..=3).for_each(|n| cluster.start(successor(n, Some(id))));
     cluster.wait_for("it gets calls", SECOND * 60, |cluster| !cluster.servers_of(11, "dc1").is_empty());

@@ -403,6 +403,9 @@ impl Wan {
             let round_trip = coordinate.map_or(Duration::MAX, |theirs| distance(self.gossip.coordinate(), theirs));
             distances.entry(datacenter).or_default().push(round_trip);
         }
+        for datacenter in self.contested() {
+            distances.entry(datacenter).or_insert_with(|| vec![Duration::MAX]);
+        }
 
         let median = |mut all: Vec<Duration>| {
             all.sort_unstable();
@@ -413,6 +416,14 @@ impl Wan {
             distances.into_iter().map(|(name, all)| (name != config.datacenter, median(all), name)).collect();
         sorted.sort_unstable();
         sorted.into_iter().map(|(_, _, name)| name.to_owned()).collect()
+    }
+
+    /// Returns the datacenters whose names outsiders claim. Such a datacenter exists even if the pool lists none of its
+    /// servers, because an outsider replaces a failed member of the same name.
+    fn contested(&self) -> impl Iterator<Item = &str> {
+        let is_outsider =
+            |member: &&Member| member.status() != Status::Left && self.names.datacenter_of(member).is_none();
+        self.pool().filter(is_outsider).filter_map(claimed_datacenter)
     }
 
     /// Returns the [datacenters in the pool](Self::datacenters), followed by those that this server knew before its
@@ -435,9 +446,7 @@ impl Wan {
     pub(super) fn unreachable(&self, cx: &Context) -> BTreeSet<&str> {
         let failed = self.pool().filter(|member| member.status() == Status::Failed);
         let mut names: BTreeSet<&str> = failed.filter_map(|member| self.names.datacenter_of(member)).collect();
-        // A replacement with the same node name hides the failed member.
-        let outsiders = self.pool().filter(|member| member.status() != Status::Left && self.names.is_reported(member));
-        names.extend(outsiders.filter_map(claimed_datacenter));
+        names.extend(self.contested());
         if !self.former.is_empty() {
             names.extend(self.names.unmet_for(cx.now, REJOIN_GRACE));
         }
