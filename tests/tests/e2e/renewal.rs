@@ -156,6 +156,10 @@ fn server_and_client_agent_that_missed_a_gossip_key_rotation_rejoin() {
         wait_for_member(&s1, &machine.name, "failed");
         s1.run(&["force-leave", &machine.name]).success();
     }
+    // The WAN pool needs over half a minute to detect the failure, and awaits the server's answer until then.
+    until_within(RENEWAL_TIMEOUT, "s3 has left the WAN pool", || {
+        s1.run(&["members", "-wan", "-status=left"]).stdout.contains("s3.dc1").then_some(())
+    });
     for step in [format!("-install={NEW_KEY}"), format!("-use={NEW_KEY}"), format!("-remove={old_key}")] {
         until("the remaining members accept the step", || s1.run(&["keyring", &step]).is_success.then_some(()));
     }
