@@ -45,7 +45,7 @@ impl Settings {
     /// limit does not lower it, because an agent survives above that limit.
     #[must_use]
     pub fn local_bytes(&self) -> Option<usize> {
-        let idle_agent = if self.counts_reserved_memory { 44 << 20 } else { 24 << 20 };
+        let idle_agent = if self.counts_reserved_memory { 48 << 20 } else { 24 << 20 };
         let bytes = self.memory_limit?.saturating_sub(idle_agent).max(MIN_LOCAL_BYTES);
         Some(usize::try_from(bytes).unwrap_or(usize::MAX))
     }
@@ -53,7 +53,7 @@ impl Settings {
     /// Returns the estimated memory of a connection with a blocking query.
     #[must_use]
     pub const fn connection_bytes(&self) -> usize {
-        if self.counts_reserved_memory { 28 << 10 } else { 22 << 10 }
+        if self.counts_reserved_memory { 31 << 10 } else { 22 << 10 }
     }
 }
 

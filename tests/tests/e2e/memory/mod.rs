@@ -1,4 +1,4 @@
-//! Tests that no request, and no number of requests, exhausts an agent whose memory is capped at 1 GiB.
+//! Tests that no request, and no number of requests, exhausts an agent whose memory is capped.
 
 mod inputs;
 
@@ -10,6 +10,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use lictor_tests::{Agent, require_full_size, until};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 
 const ROOT: &str = "root";
@@ -56,14 +57,20 @@ fn status(stream: &mut TcpStream) -> Option<u16> {
     str::from_utf8(&start[9..]).ok()?.parse().ok()
 }
 
-fn capped_agent(default_policy: &str) -> Agent {
-    let mut capped = Command::new("sh");
+/// Returns a command that runs its arguments with `mib` MiB of memory.
+fn capped(mib: usize) -> Command {
+    let mut command = Command::new("sh");
+    let script = format!("ulimit -c 0; ulimit -d {}; exec \"$@\"", mib << 10);
     // Thread stacks count toward the cap, so their number must not depend on the machine.
-    capped.env("TOKIO_WORKER_THREADS", "4").args(["-c", "ulimit -c 0; ulimit -d 1048576; exec \"$@\"", "sh"]);
+    command.env("TOKIO_WORKER_THREADS", "4").args(["-c", &script, "sh"]);
+    command
+}
+
+fn capped_agent(default_policy: &str) -> Agent {
     let acl = format!(
         r#"-hcl=acl {{ enabled=true default_policy="{default_policy}" tokens {{ master="{ROOT}" agent="{ROOT}" }} }}"#
     );
-    let agent = Agent::start_by(capped, &["-dev", "-ui", "-log-level=warn", &acl]);
+    let agent = Agent::start_by(capped(1024), &["-dev", "-ui", "-log-level=warn", &acl]);
     agent.wait_for_catalog(ROOT);
     let rules = ["key", "service", "node", "session", "query", "event"]
         .map(|kind| format!("{kind}_prefix \"\" {{ policy = \"write\" }}\n"));
@@ -78,11 +85,42 @@ fn capped_agent(default_policy: &str) -> Agent {
     agent
 }
 
+/// Asserts that the agent runs, and that a field of its status in `/proc` is below `limit` MiB.
+fn assert_memory(agent: &Agent, field: &str, limit: usize, what: &str) {
+    let status = fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap_or_default();
+    let size = status.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB")?.trim().parse().ok());
+    assert!(size.is_some_and(|kib: usize| kib >> 10 < limit), "{field} {size:?} KiB after {what}");
+}
+
 /// Asserts that the agent runs, and that its resident memory has never exceeded `limit` MiB.
 fn assert_peak(agent: &Agent, limit: usize, what: &str) {
-    let status = fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap_or_default();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")?.trim().parse().ok());
-    assert!(peak.is_some_and(|kib: usize| kib >> 10 < limit), "the peak is {peak:?} KiB after {what}");
+    assert_memory(agent, "VmHWM:", limit, what);
+}
+
+/// The budget for connections rests on the memory that each one reserves, which depends on the allocator and on hyper.
+#[test]
+fn admitted_watchers_leave_a_margin_below_the_cap() {
+    if !require_full_size("opens about 7,000 connections") {
+        return;
+    }
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    let agent = Agent::start_by(capped(256), &["-dev", "-log-level=warn"]);
+    agent.wait_for_leader();
+    agent.put("/v1/kv/a", b"1");
+    let watch = format!("/v1/kv/a?index={}", agent.get("/v1/kv/a").index());
+
+    let mut watchers = Vec::new();
+    loop {
+        let mut watcher = agent.http();
+        if !watcher.request("GET", "/v1/kv/a", b"").is_ok_and(|answer| answer.status == 200) {
+            break;
+        }
+        watcher.send("GET", &watch, b"").unwrap();
+        watchers.push(watcher);
+    }
+    assert!(watchers.len() > 6_000, "only {} watchers were admitted", watchers.len());
+    assert_memory(&agent, "VmData:", 244, "the last watcher");
 }
 
 #[test]
