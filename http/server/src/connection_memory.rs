@@ -6,8 +6,9 @@ use lictor_core::admission::{Addresses, ConnectionTable};
 use lictor_core::api::storage::Settings;
 use warp::http::{HeaderValue, Request, Uri};
 
-/// The additional memory of an encrypted connection.
+/// The additional memory that an encrypted connection uses, and the amount that it reserves.
 const TLS_BYTES: usize = 10 << 10;
+const TLS_RESERVED_BYTES: usize = 14 << 10;
 
 /// The divisor of the connections that fit into memory that gives those which one address must leave to the others. The
 /// share is small, because most agents have all their clients on one address.
@@ -29,7 +30,8 @@ impl Inputs {
     /// Returns the total limit, and the limit for one address.
     fn limits(&self) -> (usize, Option<usize>) {
         let Some(bytes) = self.memory.local_bytes() else { return (self.total, self.per_address) };
-        let fitting = (bytes.saturating_sub(self.encrypted * TLS_BYTES) / self.memory.connection_bytes()).max(1);
+        let tls_bytes = if self.memory.counts_reserved_memory { TLS_RESERVED_BYTES } else { TLS_BYTES };
+        let fitting = (bytes.saturating_sub(self.encrypted * tls_bytes) / self.memory.connection_bytes()).max(1);
         let default = Addresses::new(self.total, None).limit().min(fitting - fitting / OTHERS_DIVISOR);
         (self.total.min(fitting), self.per_address.or(Some(default)))
     }
