@@ -119,7 +119,8 @@ while True:
         let options = ["test", "--seeds=0..2", "--copies=1", "--faults=none", "--duration=5m", "--no-shrink"];
         start("", &[&options[..], &["--", "python3", "-c", script, mode]].concat())
     };
-    let (faulty, twin) = (run("spins"), run("sleeps"));
+    let faulty = run("spins");
+    let twin = run("sleeps");
     faulty.finish().expect(1, "FAILED busy-loop");
     twin.finish().expect(0, "PASSED");
 }

@@ -67,7 +67,8 @@ impl Results {
         if self.failures.iter().any(|failure| failure.rule() == Some(RuleName::BusyLoop)) {
             return;
         }
-        let (name, interval) = (plan.name(), interval.as_millis());
+        let name = plan.name();
+        let interval = interval.as_millis();
         complain!(
             "running {name} again alone, because it repeated a request every {interval} ms, which may be a busy loop"
         );

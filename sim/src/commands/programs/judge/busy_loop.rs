@@ -74,6 +74,12 @@ struct Series {
 }
 
 impl Series {
+    fn restart(&mut self, now: Duration, unpaused: u32) {
+        self.began = now;
+        self.repeated = 0;
+        self.unpaused = unpaused;
+    }
+
     /// Returns the mean interval between the repetitions, if the series would be a busy loop but for its short pauses.
     fn doubtful_interval(&self, now: Duration) -> Option<Duration> {
         let is_long = self.repeated >= REPETITIONS && now >= self.began + self.limit;
@@ -115,7 +121,8 @@ impl State {
         // The requests of a loop do not overlap. Overlapping requests come from other threads, which the loop does not wait for.
         let is_alone = self.open <= 1 && now >= self.last_answer + took;
         if request.kind != Kind::Watch {
-            (self.open, self.last_answer) = (self.open.saturating_sub(1), now);
+            self.open = self.open.saturating_sub(1);
+            self.last_answer = now;
         }
         if answer.meaning == Meaning::Applied && matches!(request.kind, Kind::Write | Kind::Acquire) {
             for series in self.series.values_mut() {
@@ -136,12 +143,15 @@ impl State {
             self.series.retain(|_, series| now < series.answered + LONG_PAUSE && series.unpaused > 0);
         }
         let previous = previous.filter(|series| series.digest == answer.digest);
-        let (began, repeated, unpaused) =
-            previous.map_or((now, 0, 0), |series| (series.began, series.repeated, series.unpaused));
+        let began = previous.as_ref().map_or(now, |series| series.began);
+        let repeated = previous.as_ref().map_or(0, |series| series.repeated);
+        let unpaused = previous.as_ref().map_or(0, |series| series.unpaused);
         let is_success = matches!(answer.meaning, Meaning::Applied | Meaning::Data(_));
         let is_plain = is_success && request.kind != Kind::Watch && answer.index != Some(0);
         let limit = if is_plain { LEAST_POLLING } else { LEAST_DURATION };
-        let (digest, text, waited) = (answer.digest, answer.text.clone(), self.waited);
+        let digest = answer.digest;
+        let text = answer.text.clone();
+        let waited = self.waited;
         self.series.insert(
             request.resource,
             Series { began, answered: now, digest, text, waited, is_waiting: true, repeated, unpaused, index, limit },
@@ -161,10 +171,10 @@ impl State {
             if gap < OUTDATED_PAUSE {
                 series.unpaused += 1;
             } else {
-                (series.began, series.repeated, series.unpaused) = (now, 0, series.unpaused / 2);
+                series.restart(now, series.unpaused / 2);
             }
         } else if gap > LONG_PAUSE {
-            (series.began, series.repeated, series.unpaused) = (now, 0, 0);
+            series.restart(now, 0);
         } else if pause < PAUSE {
             series.unpaused += 1;
         } else if pause > CLEAR_PAUSE {
@@ -173,8 +183,10 @@ impl State {
         if series.unpaused < REPETITIONS || now < series.began + series.limit {
             return Ok(());
         }
-        let (name, line, times, time) =
-            (copy_name(request.copy), &request.line, series.unpaused, seconds(now - series.began));
+        let name = copy_name(request.copy);
+        let line = &request.line;
+        let times = series.unpaused;
+        let time = seconds(now - series.began);
         let text = format!(
             "{name} repeated {line} {times} times in {time} without a pause, always with the result {}",
             series.text
