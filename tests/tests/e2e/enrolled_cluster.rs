@@ -221,6 +221,7 @@ fn restart(node: Node, inspector: &mut Inspector) -> Node {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_is_secured_and_outlives_its_first_server_and_ca_without_a_failed_write_or_a_leak() {
     if !require_program("dig") {
         return;

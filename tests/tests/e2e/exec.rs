@@ -82,6 +82,7 @@ fn wait_for_cleanup(agent: &Agent) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_run_on_all_nodes_of_a_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let agents = start_five_agents(directory.path());

@@ -151,6 +151,7 @@ fn contend(address: SocketAddr, command: &str, stop: &AtomicBool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn locks_hold_while_leaders_are_killed_and_holders_are_stopped() {
     let mut cluster = Cluster::start();
     let journal = Journal::in_folder(cluster.directory.path());

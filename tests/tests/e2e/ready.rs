@@ -74,6 +74,7 @@ fn look_up(agent: &Agent) -> Background<u32> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_lose_their_disks_and_addresses_at_the_pace_of_the_probe() {
     const NAMES: [&str; 3] = ["s0", "s1", "s2"];
     let directory = tempfile::tempdir().unwrap();

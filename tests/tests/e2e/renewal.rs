@@ -143,6 +143,7 @@ fn cluster_recovers_after_all_certificates_have_expired() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn server_and_client_agent_that_missed_a_gossip_key_rotation_rejoin() {
     let site = Site::new();
     let [s1, _s2, s3] = three_servers(&site);

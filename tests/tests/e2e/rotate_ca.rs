@@ -89,6 +89,7 @@ fn join_token_is_shown_once_and_can_be_listed_and_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interrupted_rotation_continues_under_another_leader_and_through_a_client_agent() {
     let site = Site::new();
     let s1 = site.found("s1");

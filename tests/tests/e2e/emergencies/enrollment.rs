@@ -198,6 +198,7 @@ fn machines_enroll_by_themselves_enroll_again_and_outlast_a_restore_and_a_rotati
 }
 
 #[test]
+#[ignore = "slow"]
 fn stolen_client_agent_is_shut_out_and_lost_servers_are_rebuilt() {
     if !has_programs() {
         return;

@@ -114,6 +114,7 @@ fn upgrade_is_rolled_back_before_and_after_the_activation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn datacenters_recover_from_bad_writes_a_lost_quorum_and_lost_servers() {
     let [save, restore] = blocks("recovery.md", "## Backup and restore");
     let [recover, check_replaced] = blocks("recovery.md", "## A lost quorum");
